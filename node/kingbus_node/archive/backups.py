@@ -17,6 +17,7 @@ those as parts, but delete them with their backup.
 from __future__ import annotations
 
 import json
+import math
 import re
 import secrets
 from bisect import bisect_left
@@ -28,6 +29,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError, ColdObjectError, NoObjectError
+from kingbus_node.archive.cold import find_cold
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
 from kingbus_node.archive.patient_bucket import in_parallel
 from kingbus_node.archive.positions import Anchor
@@ -42,6 +44,7 @@ PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most; a clone'
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _NEAR_RECORDS: Final = 5
+_SAMPLED_PARTS: Final = 8
 _ZSTD_LEVEL: Final = 1  # at level 3, compression takes over half of the CPU time of `backup create`
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
@@ -146,12 +149,15 @@ class BackupStore:
         """Return the ids of the backups that have a manifest, oldest first."""
         return sorted(name for name, _ in self._bucket.names(_MANIFESTS) if is_backup_id(name))
 
+    def manifest_names(self) -> list[str]:
+        return [*map(manifest_name, self.ids())]
+
     def get(self, backup_id: str) -> Backup:
         """Read a manifest. Raises NoObjectError if there is no such backup."""
         missing = NoObjectError(f"there is no backup {backup_id} in {self._bucket.url}: see `kingbus backup list`")
         if not is_backup_id(backup_id):
             raise missing
-        name = f"{_MANIFESTS}/{backup_id}"
+        name = manifest_name(backup_id)
         try:
             about, _ = self.download(name)
         except NoObjectError:
@@ -180,7 +186,7 @@ class BackupStore:
 
     def read_ranges(self, backup: Backup, ranges: Iterable[range]) -> Iterator[tuple[int, bytes]]:
         """Yield the parts that have these byte ranges of a dump with an outline, in order, each with its offset."""
-        numbers = sorted({n for span in ranges for n in range(span[0] // PART_BYTES, span[-1] // PART_BYTES + 1)})
+        numbers = _parts_with(ranges)
         for number, data in zip(numbers, self._read_parts(backup, "", numbers), strict=True):
             offset = number * PART_BYTES
             if len(data) != min(PART_BYTES, backup.bytes - offset):
@@ -225,7 +231,7 @@ class BackupStore:
         if found != backup.objects:
             raise BucketError(f"{self._bucket.url} has {found} of the {backup.objects} parts that were uploaded")
         kind = _BY_POSITION if backup.position else backup.kind
-        self.upload(f"{_MANIFESTS}/{backup.id}", {**asdict(backup), "kind": kind}, b"")
+        self.upload(manifest_name(backup.id), {**asdict(backup), "kind": kind}, b"")
 
     def missing_parts(self, backup: Backup, tick: Callable[[], None] = lambda: None, *, quick: bool = False) -> int:
         """Return how many parts of a backup the bucket lacks. That takes a request and a `tick` for every `PAGE` of
@@ -247,6 +253,12 @@ class BackupStore:
             missing += len(names) - self._bucket.count(names)
         return missing
 
+    def seems_cold(self, backup: Backup, tick: Callable[[], None] = lambda: None) -> bool:
+        """Return whether any of a few evenly spread parts is in cold storage."""
+        step = max(1, math.ceil(backup.parts / _SAMPLED_PARTS))
+        sample = [_part_name(backup.id, number) for number in range(0, backup.parts, step)]
+        return bool(find_cold(self._bucket, [*sample, *part_names(backup, ranges=())], tick))
+
     def stored_parts(self, prefix: str = "") -> dict[str, StoredParts]:
         """List the parts by backup id, with those of unfinished backups."""
         found: dict[str, StoredParts] = {}
@@ -258,9 +270,12 @@ class BackupStore:
 
     def delete(self, backup_id: str) -> None:
         """Delete a backup, finished or not. The manifest goes first, so that no half-deleted backup counts."""
-        self._bucket.remove(f"{_MANIFESTS}/{backup_id}")
-        names = [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
-        self._bucket.remove_all(names)
+        self._bucket.remove(manifest_name(backup_id))
+        self._bucket.remove_all(self.listed_parts(backup_id))
+
+    def listed_parts(self, backup_id: str) -> list[str]:
+        """Return the names of a backup's parts without reading its manifest."""
+        return [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
 
     def add_verification(self, record: VerificationRecord) -> None:
         self.upload(f"{_MANIFESTS}/{_VERIFICATION}{record.id}", asdict(record), b"")
@@ -322,6 +337,23 @@ class BackupStore:
         if not isinstance(about, dict) or about.get("name") != name:
             raise ObjectError(f"{name} was written under another name")
         return about, body
+
+
+def manifest_name(backup_id: str) -> str:
+    return f"{_MANIFESTS}/{backup_id}"
+
+
+def part_names(backup: Backup, ranges: Iterable[range] | None = None) -> Iterator[str]:
+    """Yield the names of a backup's parts of all kinds. `ranges` limits those of the output, as for `read_ranges`."""
+    for number in range(backup.parts) if ranges is None else _parts_with(ranges):
+        yield _part_name(backup.id, number)
+    for suffix, count in ((_FINGERPRINTS, backup.fingerprint_parts), (_OUTLINE, backup.outline_parts)):
+        for number in range(count):
+            yield _part_name(backup.id + suffix, number)
+
+
+def _parts_with(ranges: Iterable[range]) -> list[int]:
+    return sorted({n for span in ranges for n in range(span[0] // PART_BYTES, span[-1] // PART_BYTES + 1)})
 
 
 def _part_name(stem: str, number: int) -> str:

@@ -38,9 +38,14 @@ _NOT_ARCHIVES: Final = frozenset((_PROBE, "backups", "backup-parts", "errant"))
 _NO_KEY: Final = ("NoSuchKey", "BlobNotFound")
 _EMPTY: Final = "InvalidRange"
 _COLD: Final = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")  # Google's classes are all readable
-_THAW: Final = {"az": "az storage blob set-tier"}
+_THAW: Final = {"s3": "aws s3api restore-object", "az": "az storage blob set-tier"}
 _answered_urls: Final[set[str]] = set()
 """The archives for which this process has had credentials. A long job opens several clients, each with its token."""
+
+
+def thaw_command(url: str) -> str:
+    """Return the provider's command that makes a cold object readable."""
+    return _THAW.get(urlsplit(url).scheme, _THAW["s3"])
 
 
 class ColdObjectError(BucketError):
@@ -48,8 +53,8 @@ class ColdObjectError(BucketError):
 
     def __init__(self, url: str, name: str) -> None:
         self.name = name
-        self.location = f"{url}/{name}"
-        self.thaw_command = _THAW.get(urlsplit(url).scheme, "aws s3api restore-object")
+        self.location = f"{url.rstrip('/')}/{name}"
+        self.thaw_command = thaw_command(url)
         super().__init__(f"{self.location} is in cold storage: thaw it with `{self.thaw_command}`")
 
     @property
@@ -79,6 +84,11 @@ class Bucket:
     def path(self) -> Path | None:
         """The directory of a ``file://`` archive; None for an object store."""
         return self._directory
+
+    @property
+    def has_cold_classes(self) -> bool:
+        """Whether this kind of store has classes whose objects must be thawed."""
+        return self._scheme in _THAW
 
     @property
     def _store(self) -> Store:

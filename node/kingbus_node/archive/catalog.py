@@ -154,6 +154,26 @@ class ArchiveCatalog:
             if (index := page[-1]) >= end or (not cached and len(page) < PAGE):
                 return
 
+    def holders(self, first: int, last: int) -> Iterator[tuple[int, str]]:
+        """Yield the first index and the name of each object that may hold the entries `first` to `last`, unread."""
+        for number, part in enumerate(self.parts):
+            low = max(first, part.first)
+            high = min(last, self._end_of(number) - 1)
+            if low > high:
+                continue
+            listing = self._listings[number]
+            cached = listing.cached_from(low)
+            if (start := cached[0] if cached else listing.up_to(low)) is not None:
+                yield start, object_name(part.name, start)
+            for start in self.starts_after(low):
+                if start > high:
+                    break
+                yield start, object_name(part.name, start)
+
+    def newest_start(self) -> int:
+        """Return the first index of the newest object, without reading it; 0 if there is none."""
+        return self._listings[-1].up_to(NO_END) or 0
+
     def entries(self, index: int) -> tuple[ObjectMetadata, bytes] | None:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
         if (number := self._part_of(index)) < 0:

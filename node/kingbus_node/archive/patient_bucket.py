@@ -12,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from typing import Final, TypeVar
 
-from kingbus_node.archive.bucket import Bucket, NoObjectError
+from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.store_errors import OutageError
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.util.backoff import Backoff
@@ -71,13 +71,18 @@ class PatientBucket(Bucket):
         super().__init__(settings)
         self.job: _Job | None = None
         self.down_since: float | None = None  # monotonic
+        self.has_met_cold = False
         self._lock = threading.Lock()
 
     def create(self, name: str, data: bytes) -> bool:
         return self._patiently(partial(self._create_or_find, name, data))
 
     def read(self, name: str, end: int) -> bytes:
-        return self._patiently(partial(super().read, name, end))
+        try:
+            return self._patiently(partial(super().read, name, end))
+        except ColdObjectError:
+            self.has_met_cold = True
+            raise
 
     def list_indexes(self, directory: str, after: int) -> list[int]:
         return self._patiently(partial(super().list_indexes, directory, after))
@@ -141,6 +146,11 @@ def outlasting_outages(bucket: Bucket, tick: Callable[[], None]) -> Iterator[Non
         if not job.has_ended and bucket.down_since is None:  # otherwise queued requests would begin another wait
             bucket.job = None
         job.has_ended = True
+
+
+def has_met_cold(bucket: Bucket) -> bool:
+    """Return whether a command has tried to read a cold object. Searches pass over those without an error."""
+    return isinstance(bucket, PatientBucket) and bucket.has_met_cold
 
 
 def is_awaited(bucket: Bucket) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -21,6 +22,14 @@ from kingbus_node.store.state import LogState
 
 class NoArchiveError(RestoreError):
     """The store has no such archive: its first upload is still to come, or the URL or the name is wrong."""
+
+
+class ColdArchiveError(RestoreError):
+    """An archive's newest object is in cold storage. Its `catalog` lacks the earlier archives that it may continue."""
+
+    def __init__(self, message: str, catalog: ArchiveCatalog) -> None:
+        super().__init__(message)
+        self.catalog = catalog
 
 
 class _Archive(NamedTuple):
@@ -81,9 +90,10 @@ def open_archive(
     continued = {part.name for item in found.values() for part in item.parts[:-1]}
     for part_name, cold_error in cold.items():
         if part_name == name or (name is None and part_name not in continued):
-            raise RestoreError(
-                f"{cold_error}" + "".join(f", or choose --archive {item}" for item in found)
-            ) from cold_error
+            if not found:
+                raise ColdArchiveError(str(cold_error), catalogs[part_name]) from cold_error
+            others = "".join(f", or choose --archive {shlex.quote(item)}" for item in found)
+            raise RestoreError(f"{cold_error}{others}") from cold_error
     names = _latest(found)
     if name is None:  # a cluster that never reached its source leaves an archive without binlogs
         names = [item for item in names if found[item].end.file is not None] or names

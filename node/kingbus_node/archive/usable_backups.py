@@ -40,6 +40,7 @@ class BackupState(StrEnum):
     DIVERGED = "diverged"  # it has transactions that the log has not: errant ones, or those of another history
     OTHER_ARCHIVE = "other_archive"
     DAMAGED = "damaged"  # a part is missing, or the manifest cannot be read
+    COLD = "cold"  # the manifest is in cold storage, or by `with_cold_parts` a part is
     UNLOADABLE = "unloadable"  # by its last verification. The spare server may be to blame, so it keeps its `range`
 
 
@@ -193,11 +194,25 @@ def list_backups(
         except NoObjectError:
             continue  # pruned meanwhile
         except (ObjectError, ColdObjectError) as error:
-            found.append(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error)))
+            state = BackupState.COLD if isinstance(error, ColdObjectError) else BackupState.DAMAGED
+            found.append(ListedBackup(backup_id, None, state, str(error)))
             continue
         found.append(survey.judge(backup))
     records = survey.store.verifications(near=ids) if found else []
     return [item if item.backup is None else with_verifications(item, records) for item in found]
+
+
+def with_cold_parts(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBackup:
+    """Return `listed`, as cold if a sample of its parts says so. Raises BucketError.
+
+    `list_backups` leaves this out, because pruning must keep a cold backup like any other.
+    """
+    if listed.backup is None or listed.state not in (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS):
+        return listed
+    if not BackupStore(catalog.bucket, catalog.keys).seems_cold(listed.backup):
+        return listed
+    problem = "; ".join(filter(None, ("it has parts in cold storage", listed.problem)))
+    return replace(listed, state=BackupState.COLD, problem=problem)
 
 
 def with_verifications(listed: ListedBackup, records: Sequence[VerificationRecord]) -> ListedBackup:

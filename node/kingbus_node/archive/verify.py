@@ -76,9 +76,12 @@ class ColdRun(NamedTuple):
 
 
 def walk_past_cold(
-    catalog: ArchiveCatalog, start: int, step: Callable[[ObjectMetadata], int] = _next_entry
+    catalog: ArchiveCatalog,
+    start: int,
+    step: Callable[[ObjectMetadata], int] = _next_entry,
+    on_cold: Callable[[str], None] | None = None,
 ) -> Iterator[tuple[ObjectMetadata, bytes] | str | ColdRun]:
-    """Like `walk`, but yield one `ColdRun` for consecutive objects in cold storage."""
+    """Like `walk`, but yield one `ColdRun` for consecutive objects in cold storage. `on_cold` gets each one's URL."""
     index, run = catalog.first_from(start), None
     while index is not None:
         try:
@@ -89,6 +92,8 @@ def walk_past_cold(
                 yield found
             index = None
         except ColdObjectError as cold:
+            if on_cold is not None:
+                on_cold(cold.location)
             run = ColdRun(cold, cold, 1) if run is None else ColdRun(run.first, cold, run.objects + 1)
             index = catalog.first_from(max(index or 0, cold.first) + 1)
     if run is not None:
@@ -164,6 +169,7 @@ class Verification:
     read: int = 0  # bytes of entries verified
     last: int = 0  # the last entry verified
     problems: int = 0
+    on_cold: Callable[[str], None] | None = None  # gets the URL of each object that `cold` counts
 
     def run(self, catalog: ArchiveCatalog, first: int = 1, stop: float = math.inf) -> Iterator[str]:
         """Yield the report's lines in order: restorable ranges, problems and gaps. Read from entry `first` up to the
@@ -176,7 +182,7 @@ class Verification:
         def step(obj: ObjectMetadata) -> int:
             return _next_entry(obj) if self.skip is None or before is None else self.skip(obj, since is not None)
 
-        for found in walk_past_cold(catalog, first, step):
+        for found in walk_past_cold(catalog, first, step, self.on_cold):
             if isinstance(found, ColdRun):
                 yield from self._end_range(since, until)
                 yield f"Not checked: {found}"

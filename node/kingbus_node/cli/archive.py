@@ -11,7 +11,7 @@ from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import JobOptions, print_cold, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import (
     Format,
@@ -100,12 +100,13 @@ def _describe_verification(result: BackupVerification) -> str:
     help="Check only the binlogs and backups from TIME on: 2026-12-22T14:03, 'yesterday 14:03', or an age such as 2d.",
 )  # fmt: skip
 @click.option("--until", metavar="TIME", help="Check only the binlogs and backups from before TIME.")
+@click.option("--list-cold", is_flag=True, help="Print each object that is in cold storage to standard error.")
 @node_file_option
 @archive_option
 @output_option
 @with_client
 @with_job
-def verify(job: JobOptions, when: str | None, until: str | None, form: Format) -> None:
+def verify(job: JobOptions, when: str | None, until: str | None, list_cold: bool, form: Format) -> None:
     """Check the binlogs and backups in object storage for missing or corrupt files.
 
     The command reads the archive, and reports what can be restored. It needs no running cluster, and exits with 1 if
@@ -119,7 +120,8 @@ def verify(job: JobOptions, when: str | None, until: str | None, form: Format) -
     with needs_node_extra():
         from kingbus_node.archive.verify import Verification
         from kingbus_node.jobs.recovery.backup.verify import verify_archive
-    check, lines = Verification(), []
+    check = Verification(on_cold=print_cold if list_cold else None)
+    lines = []
     with job.running() as context, interruptible():
         catalog = context.open_archive()
         for line in verify_archive(catalog, check, since, end):

@@ -58,6 +58,7 @@ class JobOptions:
         Errors of a server are about `server`. Without `script`, the command prints the result of a dry run itself.
         It needs the ``node`` extra.
         """
+        from kingbus_node.archive.cold import ThawNeededError
         from kingbus_node.cli.progress import Progress
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -95,6 +96,9 @@ class JobOptions:
             advice = f". {again}" if isinstance(error, Disconnected) else ""
             raise click.ClickException(printable(f"{where}{error}{advice}")) from error
         except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
+            if isinstance(error, ThawNeededError):
+                for location in error.locations:
+                    print_cold(location)
             if isinstance(error, OperationError) and error.reason is Reason.PLUGIN:
                 raise WorkLeftError(printable(str(error))) from error
             raise click.ClickException(printable(str(error), lines=True)) from error
@@ -111,6 +115,11 @@ def with_job(command: Callable[..., None]) -> Callable[..., None]:
         command(job=JobOptions(**given), **options)
 
     return wrapped
+
+
+def print_cold(location: str) -> None:
+    """Print the URL of an object to thaw. Scripts depend on this form. Standard output may be a backup or JSON."""
+    click.echo(f"Cold: {printable(location)}", err=True)
 
 
 def ask(question: str) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
@@ -233,7 +234,7 @@ def _show_serving(
                 file.write(statements.encode())
             stack.callback(sql.unlink, missing_ok=True)
         # the client's `source` command would continue after an error
-        shown = statements if sql is None else f"  {recovery.state.flavor} < {sql}\n"
+        shown = statements if sql is None else f"  {recovery.state.flavor} < {shlex.quote(str(sql))}\n"
         fields = {"target": str(recovery.state.executed), "listen": str(request.listen)}
         print_result(
             fields | {"sql": None if sql else statements, "sql_file": sql and str(sql)},

@@ -66,7 +66,8 @@ def stage(request, module_pool, module_directory):
 
 
 def start_archive(stage, directory):
-    (directory / "bucket").mkdir()
+    stage.bucket = directory / "bucket"
+    stage.bucket.mkdir()
     archive = {"archive": {"url": f"file://{directory}/bucket", "interval": "100ms"}}
     (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
     stage.cluster.nodes[0]._settings.update(archive)
@@ -214,6 +215,13 @@ def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transaction
     (stage.dba.directory / "nobody.cnf").write_text("[client]\nuser = nobody\npassword = wrong\n")
     blind = rejoin(stage, old, "--rebuild", "--yes", "--source-defaults-file=nobody.cnf", code=1)
     assert "cannot be checked until the present source can be read" in blind.text
+    part = max(stage.bucket.glob("backup-parts/*Z-??????.0*"))
+    whole = part.read_bytes()
+    before = state(old)
+    part.write_bytes(whole[:-50] + bytes(50))
+    assert part.name in rejoin(stage, old, "--rebuild", "--yes", code=1).text
+    assert state(old) == before
+    part.write_bytes(whole)
     kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")
     with pytest.raises(CommandRefused, match="is being changed by"):
         wait_until(lambda: stage.try_rejoin(old), 60, "an answer")

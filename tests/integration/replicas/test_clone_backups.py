@@ -46,6 +46,18 @@ def logins_of_root(source: Server) -> int:
     return source.value("SELECT TOTAL_CONNECTIONS FROM performance_schema.users WHERE USER = 'root'")
 
 
+def test_check_before_data_is_replaced_reads_the_whole_backup(shop, server):
+    server.sql("SET sql_log_bin = 0", "CREATE DATABASE payroll", "CREATE TABLE payroll.days (id SERIAL)")
+    part = max(shop.directory.glob(f"bucket/backup-parts/{shop.clone}.0*"))
+    whole = part.read_bytes()
+    part.write_bytes(whole[:-50] + bytes(50))
+    try:
+        assert reason_of(shop.try_add(server, "--only-check")) is Reason.BACKUP
+    finally:
+        part.write_bytes(whole)
+    shop.add(server, "--only-check")
+
+
 def test_clone_backup_is_chosen_if_it_fits_and_is_kept_after_an_interruption(shop, server):
     assert shop.clone in shop.add(server, "--dry-run").stdout
     assert shop.dump in shop.add(server, "--dry-run", "--method", "dump").stdout

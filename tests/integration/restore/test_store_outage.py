@@ -1,14 +1,19 @@
-"""A backup, a load and a replay outlast an outage of the object store, and can be interrupted during one."""
+"""A backup, a load and a replay outlast an outage of the object store, and can be interrupted during one. Cold
+objects stop them before they change a server.
+"""
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from unittest import mock
 
 import pytest
 from click.testing import CliRunner
+from support.commands import KINGBUS
 from support.servers.restoring_into import ArchivedSource, Watcher, reason, user_tables
+from unit.restore.test_cold_storage import cold  # noqa: F401
 
 from kingbus_node.archive import patient_bucket
 from kingbus_node.archive.bucket import Bucket
@@ -92,6 +97,20 @@ def test_load_and_replay_wait_with_a_live_session(shop, caplog):
     assert set(began) == {"load", "replay"}
     assert "the store is down. Trying again for 900 s" in caplog.text
     assert user_tables(shop.server) == user_tables(shop.source)
+
+
+def test_cold_parts_and_binlogs_are_printed_in_one_run_that_changes_nothing(shop, cold):  # noqa: F811
+    bucket = shop.directory / "bucket"
+    binlogs = sorted(bucket.glob("*/000*"))
+    cold.update(str(path.relative_to(bucket)) for path in (*binlogs[-3:-1], *bucket.glob("backup-parts/*")))
+    needed = sorted(f"file://{bucket}/{name}" for name in cold if shop.backup in name or "backup" not in name)
+    server = shop.pool.server(shop.release)
+    databases = server.sql("SHOW DATABASES")
+    words = shop.command(server, "--backup", shop.backup)[len(KINGBUS) :]
+    for options in ([], ["--dry-run"], ["--table", "shop.orders"]):
+        refused = CliRunner().invoke(main, [*words, *options], env=shop.environment)
+        assert (refused.exit_code, re.findall("(?m)^Cold: (.*)", refused.stderr)) == (1, needed), refused.output
+    assert server.sql("SHOW DATABASES") == databases
 
 
 def test_upload_of_a_backup_waits(shop):

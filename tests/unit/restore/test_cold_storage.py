@@ -33,6 +33,7 @@ def cold(monkeypatch):
         return read(bucket, name, end)
 
     monkeypatch.setattr(Bucket, "read", read_unless_cold)
+    monkeypatch.setattr(Bucket, "has_cold_classes", True)
     return names
 
 

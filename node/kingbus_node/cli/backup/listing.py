@@ -27,12 +27,14 @@ if TYPE_CHECKING:
 def list_(job: JobOptions, form: Format) -> None:
     """List the backups, and the times that each can restore with the archived binlogs.
 
-    It checks that no object is missing. `kingbus archive verify` also reads them all.
+    It checks that no object is missing, and samples each backup for cold storage. `kingbus archive verify` reads all
+    objects.
     """
     with running(job) as context:
-        from kingbus_node.archive.usable_backups import list_backups
+        from kingbus_node.archive.usable_backups import list_backups, with_cold_parts
 
-        listed = list_backups(context.open_archive())
+        catalog = context.open_archive()
+        listed = [with_cold_parts(catalog, item) for item in list_backups(catalog)]
     show({"backups": [_describe(item) for item in listed]}, form, _report(listed))
 
 

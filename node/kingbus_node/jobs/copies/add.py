@@ -7,6 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kingbus_node.archive.cold import ThawNeededError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import first_login
@@ -52,7 +53,13 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
         cluster = read_cluster(context.client, fill.nodes)
         replica = NewReplica(context, session, cluster, fill)
         if request.only_checks:
-            replica.check(account)
+            try:
+                replica.check(account)
+            except ThawNeededError as error:  # the command that has started this check gets only a reason and a text
+                raise OperationError(
+                    "the backup or its binlogs are in cold storage: see `kingbus archive verify --list-cold`",
+                    Reason.BACKUP,
+                ) from error
             return AddReplicaResult(None)
         return AddReplicaResult(replica.add(account), replica.lag)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -42,6 +43,18 @@ class _UnfitCloneError(OperationError):
     """A clone that would serve, but not on this server."""
 
 
+class ColdBackupError(OperationError):
+    """A backup that cannot be judged until its manifest, its first part or its binlogs are thawed."""
+
+    def __init__(self, backup_id: str, problem: object) -> None:
+        super().__init__(f"backup {backup_id} cannot be used: {problem}", Reason.BACKUP)
+        self.backup_id = backup_id
+
+
+class ColdBinlogsError(ColdBackupError):
+    """A backup that is followed by cold binlogs, which every older backup needs too."""
+
+
 class BackupGoal(NamedTuple):
     """The point of the archive to which a backup is to be rolled forward."""
 
@@ -61,9 +74,10 @@ def choose_backup(
 ) -> tuple[SqlDump | StoredClone, _Start]:
     """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
     that function's result. Clones count only with a `clone_login`, which the server must accept after its restart.
-    A slightly older clone is preferred to a dump, because it is restored sooner.
+    A slightly older clone is preferred to a dump, because it is restored sooner. So is any backup to one whose parts
+    are in cold storage.
 
-    Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
+    Raises OperationError, with the message `if_none` if no backup fits, ColdBackupError if one may, and StoreError.
     """
     survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
 
@@ -79,14 +93,20 @@ def choose_backup(
             raise unusable(item)
         if wanted is None:
             item = with_verifications(item, survey.store.verifications(near=[backup.id]))
+        if item.state is not BackupState.UNLOADABLE and survey.store.seems_cold(backup, session.tick):
+            item = replace(item, state=BackupState.COLD)
         return item, chosen
 
     problems, last_resort, unfit = [], None, ""
+    with_cold_parts = None
+    unjudged: ColdBackupError | None = None
     ids = survey.store.ids() if wanted is None else [wanted]
     for backup_id in _likeliest_first(ids, goal):
         session.tick()
         try:
             backup = _loadable(survey.store, backup_id, takes_clones=clone_login is not None)
+            if with_cold_parts is not None and survey.store.seems_cold(backup, session.tick):
+                continue
             item, chosen = examine(backup)
         except NoObjectError:
             continue  # pruned meanwhile
@@ -96,6 +116,15 @@ def choose_backup(
             problems.append(str(error))
             if isinstance(error, _UnfitCloneError):
                 unfit = unfit or f"An older backup is used, because {error}."
+            if isinstance(error, ColdBackupError):
+                unjudged = unjudged or error
+            if isinstance(error, ColdBinlogsError):
+                unjudged = error  # unlike a backup with a cold manifest, this one is known to precede the target
+                break
+            continue
+        if item.state is BackupState.COLD:
+            with_cold_parts = with_cold_parts or chosen
+            unfit = unfit or f"An older backup is used, because backup {backup_id} has parts in cold storage."
             continue
         if item.state is not BackupState.UNLOADABLE:
             if unfit:
@@ -104,8 +133,10 @@ def choose_backup(
                 return _if_usable(partial(examine, clone), session) or chosen
             return chosen
         last_resort = last_resort or chosen
-    if last_resort is not None:
-        return last_resort
+    if (fallback := with_cold_parts or last_resort) is not None:
+        return fallback
+    if unjudged is not None:
+        raise unjudged
     if wanted is not None:
         raise OperationError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
     raise OperationError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
@@ -147,7 +178,7 @@ def _if_usable(examine: Callable[[], tuple[ListedBackup, _Chosen]], session: Dba
         if isinstance(error, _UnfitCloneError):
             session.observer.note_once(f"A dump is used, because {error}.")
         return None
-    return None if item.state is BackupState.UNLOADABLE else chosen
+    return None if item.state in (BackupState.UNLOADABLE, BackupState.COLD) else chosen
 
 
 def is_of_differing_server(backup: Backup, state: LogState) -> bool:
@@ -179,7 +210,9 @@ def _likeliest_first(ids: list[str], goal: BackupGoal | None) -> list[str]:
 def _loadable(store: BackupStore, backup_id: str, *, takes_clones: bool) -> Backup:
     try:
         backup, name = store.get(backup_id), f"backup {backup_id}"
-    except (ObjectError, ColdObjectError) as error:
+    except ColdObjectError as error:
+        raise ColdBackupError(backup_id, error) from error
+    except ObjectError as error:
         raise unusable(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error))) from error
     if backup.kind is BackupKind.CLONE and not takes_clones:
         raise OperationError(
@@ -203,7 +236,9 @@ def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Lo
         obstacle = clone_obstacle(stored, session)
     except KeysError:
         raise
-    except (ObjectError, ColdObjectError) as error:
+    except ColdObjectError as error:
+        raise ColdBackupError(backup.id, error) from error
+    except ObjectError as error:
         raise _UnfitCloneError(f"backup {backup.id} cannot be used: {error}", Reason.BACKUP) from error
     if obstacle:
         raise _UnfitCloneError(f"backup {backup.id} cannot be cloned: {obstacle}", Reason.SETTINGS)
@@ -220,6 +255,7 @@ def as_dump(store: BackupStore, backup: Backup) -> SqlDump:
         fingerprints=partial(_read_fingerprints, store, backup),
         outline=lambda: _read(store.read_outline(backup)),
         parts=(lambda ranges: _read(store.read_ranges(backup, ranges))) if backup.outline_parts else None,
+        backup=backup,
     )
 
 

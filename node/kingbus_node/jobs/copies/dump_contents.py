@@ -82,7 +82,8 @@ class DumpContents:
             size += len(entry.sql) + entry.end - entry.start
             if entry.end > entry.start:
                 ranges.append(range(entry.start, entry.end))
-        return replace(self._dump, size=size, chunks=lambda: self._chunks(entries(), ranges))
+        read = None if self._dump.parts is None else ranges
+        return replace(self._dump, size=size, chunks=lambda: self._chunks(entries(), ranges), ranges=read)
 
     def _entries(self, scope: Scope) -> Iterator[OutlineEntry]:
         for entry in self._outline.entries():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 from kingbus_node.archive.catalog import ArchiveCatalog
@@ -53,7 +54,7 @@ def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOp
     # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
     if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):
         return own.archive
-    instead = f"copy a running server, as with --from {cluster.source}"
+    instead = f"copy a running server, as with --from {shlex.quote(str(cluster.source))}"
     if url is None:
         raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
     if not is_directory:  # only the configuration has a store's endpoint and credentials

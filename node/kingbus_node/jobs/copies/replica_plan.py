@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus_node.archive.backups import Backup, BackupKind
+from kingbus_node.archive.backups import Backup, BackupKind, part_names
 from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.archive.patient_bucket import outlasting_outages
+from kingbus_node.archive.cold import ColdSurvey
+from kingbus_node.archive.patient_bucket import has_met_cold, outlasting_outages
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -25,7 +27,7 @@ from kingbus_node.dbserver.dba.settings import check_fixed_settings
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.backups import choose_backup, is_of_differing_server, unusable
+from kingbus_node.jobs.copies.backups import ColdBackupError, choose_backup, is_of_differing_server, unusable
 from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump, check_donor, check_gtids
@@ -43,6 +45,7 @@ from kingbus_node.jobs.copies.physical_copy import (
     not_empty_error,
 )
 from kingbus_node.jobs.copies.plugins import CLONE, install_risk
+from kingbus_node.jobs.copies.readable import read_before_deleting, require_thawed_for_replica
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -106,15 +109,10 @@ def plan_replica(
         return ReplicaJournal(Phase.LOADING, name, server_id, settings, command=command)
 
     if options.donor is None:
-        catalog = open_backups(context, cluster, options)
-        copy, backup = _choose_backup(catalog, session, cluster, options, command)
-        stack.enter_context(outlasting_outages(catalog.bucket, session.tick))
-        at = FilePosition.match(backup.position)
-        check_replica_time_zone(session, cluster, backup.at_least, at)
+        copy, backup = _readable_backup(context, session, cluster, options, command, record, stack, is_early=is_early)
         if isinstance(copy, StoredClone):
             return ReplicaPlan(next_record(copy.name), backup.at_least, clones=copy)
-        find_client(session)
-        return ReplicaPlan(next_record(copy.name), backup.at_most, copy, at=at)
+        return ReplicaPlan(next_record(copy.name), backup.at_most, copy, at=FilePosition.match(backup.position))
     login = source_login(session, options)
     with first_login():
         donor = DbaSession(login, options.donor, session.observer, job=_donor_job(options, cluster, command))
@@ -253,6 +251,39 @@ def _is_wrong_clone(context: JobContext, session: DbaSession, cluster: ClusterVi
     return bool(bounds_problem(backup, session, cluster.state))
 
 
+def _readable_backup(
+    context: JobContext,
+    session: DbaSession,
+    cluster: ClusterView,
+    options: FillOptions,
+    command: Command,
+    record: FillJournal | None,
+    stack: contextlib.ExitStack,
+    *,
+    is_early: bool,
+) -> tuple[SqlDump | StoredClone, Backup]:
+    """Choose a backup for `plan_replica`, and make sure that it can be loaded."""
+    catalog = open_backups(context, cluster, options)
+    survey = ColdSurvey(catalog, session.tick)
+    try:
+        copy, backup = _choose_backup(catalog, session, cluster, options, command)
+    except ColdBackupError as error:
+        require_thawed_for_replica(survey, error.backup_id, cluster.client)
+        raise
+    # On Kubernetes, the check before `candidates add --replace` deletes the data is a dry run of its own.
+    is_preview = context.dry_run and not (is_early and context.is_remote)
+    if has_met_cold(catalog.bucket) or (not is_preview and survey.has_cold(part_names(backup))):
+        require_thawed_for_replica(survey, backup.id, cluster.client)
+    stack.enter_context(outlasting_outages(catalog.bucket, session.tick))
+    at = FilePosition.match(backup.position)
+    check_replica_time_zone(session, cluster, backup.at_least, at)
+    if isinstance(copy, SqlDump):
+        find_client(session)
+    if not is_preview:
+        read_before_deleting(session, context.observer, copy, record, accept_differences=options.accept_differences)
+    return copy, backup
+
+
 def _choose_backup(
     catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions, command: Command
 ) -> tuple[SqlDump | StoredClone, Backup]:
@@ -286,7 +317,7 @@ def _choose_backup(
 
     if_none = (
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
-        f"create`, or copy a running server, as with --from {cluster.source}"
+        f"create`, or copy a running server, as with --from {shlex.quote(str(cluster.source))}"
     )
     earlier = preferred_dump(session, accept_differences=options.accept_differences)
     if earlier and options.backup is None:

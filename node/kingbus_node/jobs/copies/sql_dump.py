@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from kingbus_node.archive.backups import Backup
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 
 
@@ -23,3 +24,5 @@ class SqlDump:
     """Returns the chunks of its stored `DumpOutline`, if it has one."""
     parts: Callable[[Sequence[range]], Iterator[tuple[int, bytes]]] | None = None
     """Yields only the chunks that have these ascending byte ranges, each with its offset."""
+    backup: Backup | None = None  # if it is from the archive
+    ranges: Sequence[range] | None = None  # the bytes that `chunks` takes from `parts`; None if it reads everything

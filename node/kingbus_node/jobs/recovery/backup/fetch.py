@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
-from kingbus_node.archive.backups import BackupKind, BackupStore
+from kingbus_node.archive.backups import BackupKind, BackupStore, part_names
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.cold import ThawNeededError, find_cold
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.patient_bucket import PatientBucket
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -16,10 +19,16 @@ def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
     settings = context.archive_config.archive  # no catalog: a backup is of use even if the binlogs are unreadable
     if settings.url is None:
         raise OperationError("archive.url is not set in this configuration", Reason.BACKUP)
-    store = BackupStore(PatientBucket(settings), Keys.read(settings.encryption.key_file))
-    backup = store.get(backup_id)
+    bucket = PatientBucket(settings)
+    store = BackupStore(bucket, Keys.read(settings.encryption.key_file))
+    try:
+        backup = store.get(backup_id)
+    except ColdObjectError as error:
+        raise ThawNeededError(bucket.url, [*find_cold(bucket, store.listed_parts(backup_id)), error.name]) from error
     if backup.kind is BackupKind.CLONE:
         raise OperationError(
             f"backup {backup_id} is a clone, which no other tool can read. Use `kingbus restore --into`", Reason.BACKUP
         )
+    if cold := find_cold(bucket, islice(part_names(backup), backup.parts)):
+        raise ThawNeededError(bucket.url, cold)
     return store.read(backup)

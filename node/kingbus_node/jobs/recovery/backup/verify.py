@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
+from functools import partial
 
-from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.backups import BackupStore, manifest_name, part_names
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.cold import find_cold
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
-from kingbus_node.archive.verify import Verification, format_time
+from kingbus_node.archive.verify import ColdRun, Verification, format_time
 from kingbus_node.store.state import LogState
 
 
@@ -57,6 +59,16 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
     return 1 if holder is None else holder.first
 
 
+def _skip_cold(catalog: ArchiveCatalog, check: Verification, backup_id: str, names: Sequence[str]) -> str:
+    """Count the cold objects of a backup, and return its line of the report."""
+    cold = partial(ColdObjectError, catalog.bucket.url)
+    check.cold += len(names)
+    if check.on_cold is not None:
+        for name in names:
+            check.on_cold(cold(name).location)
+    return f"Not checked: backup {backup_id}: {ColdRun(cold(names[0]), cold(names[-1]), len(names))}"
+
+
 def _verify_backups(
     catalog: ArchiveCatalog, check: Verification, listed: Iterable[ListedBackup], *, is_whole: bool
 ) -> Iterator[str]:
@@ -65,6 +77,9 @@ def _verify_backups(
     """
     store = BackupStore(catalog.bucket, catalog.keys)
     for item in listed:
+        if item.state is BackupState.COLD:
+            yield _skip_cold(catalog, check, item.id, [manifest_name(item.id)])
+            continue
         damage = item.problem if item.state is BackupState.DAMAGED else ""
         try:
             if item.backup is not None and item.state not in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
@@ -72,8 +87,9 @@ def _verify_backups(
                 deque(store.read_outline(item.backup), maxlen=0)
                 store.read_fingerprints(item.backup)
         except ColdObjectError as error:
-            check.cold += 1
-            yield f"Not checked: backup {item.id}: {error}"
+            assert item.backup is not None
+            cold = find_cold(catalog.bucket, part_names(item.backup))
+            yield _skip_cold(catalog, check, item.id, cold or [error.name])
             continue
         except ObjectError as error:
             if item.id not in store.ids():

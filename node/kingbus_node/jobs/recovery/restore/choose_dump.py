@@ -8,10 +8,12 @@ from pathlib import Path
 
 from kingbus_node.archive.backups import Backup, is_backup_id
 from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.cold import ColdSurvey
 from kingbus_node.archive.format import ObjectError
+from kingbus_node.archive.patient_bucket import has_met_cold
 from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.ranges import end_state
-from kingbus_node.archive.usable_backups import ListedBackup, covers
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
@@ -19,12 +21,26 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.accounts import check_series
-from kingbus_node.jobs.copies.backups import BackupGoal, choose_backup, is_of_differing_server, is_of_replica, unusable
+from kingbus_node.jobs.copies.backups import (
+    BackupGoal,
+    ColdBinlogsError,
+    choose_backup,
+    is_of_differing_server,
+    is_of_replica,
+    unusable,
+)
 from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.dump_file import DumpFile
 from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.copies.readable import binlogs_after
 from kingbus_node.jobs.recovery.restore.served_log import Restore
-from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start, has_passed
+from kingbus_node.jobs.recovery.restore.start import (
+    NoBinlogsError,
+    ReplayStart,
+    find_replay_start,
+    has_gtid,
+    has_passed,
+)
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
 
@@ -76,10 +92,17 @@ def choose_dump(
         session.observer.note_once(f"Warning: {problem}.")
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
-        if item.range is None:
-            raise unusable(item)
         if not covers(item, restore.state):
-            raise _does_not_lead_there(backup)
+            if not any(has_gtid(backup.at_most, gtid) for gtid in skipped):
+                _check_thawed(restore, session, item, backup)
+            raise unusable(item) if item.range is None else _does_not_lead_there(backup)
+        try:
+            return start_after(item, backup)
+        except NoBinlogsError:
+            _check_thawed(restore, session, item, backup)
+            raise
+
+    def start_after(item: ListedBackup, backup: Backup) -> ReplayStart:
         gtids = with_abandoned(backup.at_most, restore.state)
         start = _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
         check_origin(backup)
@@ -95,6 +118,17 @@ def choose_dump(
     time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
+
+
+def _check_thawed(restore: Restore, session: DbaSession, item: ListedBackup, backup: Backup) -> None:
+    """Raise ColdBinlogsError if cold binlogs may be all that separates a backup from the target."""
+    if not has_met_cold(restore.catalog.bucket) or item.state in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
+        return
+    if backup.flavor is not restore.state.flavor or compare(backup.at_most, restore.state).errant():
+        return
+    survey = ColdSurvey(restore.catalog, session.tick)
+    if survey.has_cold(binlogs_after(survey, backup, restore.last)):
+        raise ColdBinlogsError(backup.id, "the binlogs that follow it are in cold storage")
 
 
 def _newest_state(restore: Restore) -> LogState:

@@ -40,6 +40,7 @@ from kingbus_node.jobs.copies.fill import Phase, SqlDump, change_back, change_se
 from kingbus_node.jobs.copies.inventory import record_databases, record_objects
 from kingbus_node.jobs.copies.load import end_earlier_load
 from kingbus_node.jobs.copies.own_parts import OwnParts
+from kingbus_node.jobs.copies.readable import read_before_deleting
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
@@ -75,12 +76,7 @@ class RestoreInto:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
         self._session.lock()
         self._session.perform(self._stop_earlier_run, lambda: None)
-        plan = RestorePlanner(self._restore, self._session, request).plan()
-        # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
-        if not (self._session.observer.dry_run and plan.dump is not None and is_backup_id(plan.dump.name)):
-            name = str(self._session.address) if plan.dump is None else plan.dump.name
-            check_binlogs(self._restore, plan.start, name, self._session.tick)
-        return plan
+        return RestorePlanner(self._restore, self._session, request).plan()
 
     def _stop_earlier_run(self) -> None:
         end_earlier_load(self._session, self._session.tick)
@@ -99,6 +95,12 @@ class RestoreInto:
         """
         if plan.is_done:
             return [*self._notes(plan)]
+        if plan.dump is not None and plan.journal is not None and not plan.journal.spare:
+            accepts = plan.request.accept_differences
+            with outlasting_outages(self._restore.catalog.bucket, self._session.tick):
+                read_before_deleting(
+                    self._session, self._session.observer, plan.dump, plan.journal, accept_differences=accepts
+                )
         if isinstance(plan.dump, StoredClone):
             plan = self._clone(plan, plan.dump, listen)
         elif plan.note is not None:

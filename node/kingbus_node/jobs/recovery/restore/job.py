@@ -19,6 +19,8 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.clone import CloneFailedError
 from kingbus_node.jobs.copies.logins import log_in
+from kingbus_node.jobs.recovery.restore.cold_target import open_restore
+from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
@@ -31,6 +33,7 @@ from kingbus_node.util.startup import free_large_buffers
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 1.0
+_FROM_A_DUMP: Final = RestoreRequest(takes_clones=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +83,7 @@ def restore_server(
         choices = replace(choices, awaits_source=partial(_awaits_source, context))
     with (
         workspace("restore", request.cache_dir, request.server, request.listen) as directory,
-        closing(await_target(context, request.target, directory)) as restore,
+        closing(await_target(context, request.target, directory, choices)) as restore,
         closing(log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)) as session,
     ):
         free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
@@ -134,20 +137,25 @@ def serve_restore(context: JobContext, request: ServeRequest) -> Iterator[tuple[
     serve = context.archive_config.serve
     with (
         workspace("restore", request.cache_dir, None, request.listen) as directory,
-        closing(_find_target(context, request.target, directory)) as restore,
+        closing(_find_target(context, request.target, directory, RestoreRequest(NO_BACKUP))) as restore,
     ):
         yield restore, start_serving(restore, serve, request.listen, directory, one_time_user=request.one_time_user)
 
 
-def _find_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
+def _find_target(context: JobContext, target: RestoreTarget, directory: Path, choices: RestoreRequest) -> Restore:
     settings = context.archive_config.archive
     if settings.url is not None:  # otherwise the next line says what is missing
         context.observer.note_once(f"Searching for the stop position in {settings.url} …")
-    return Restore(context.open_archive(), directory / "binlogs", settings.cache, target)
+    tick = context.observer.check_interrupt
+    return open_restore(context.open_archive, directory / "binlogs", settings.cache, target, choices, tick)
 
 
-def await_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
-    """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet."""
+def await_target(
+    context: JobContext, target: RestoreTarget, directory: Path, choices: RestoreRequest = _FROM_A_DUMP
+) -> Restore:
+    """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet. The
+    `choices` say which backup is to be thawed with a target in cold storage.
+    """
 
     def pause(seconds: float) -> None:
         context.observer.note_once("The target is not archived yet. Waiting for the next upload …")
@@ -159,7 +167,7 @@ def await_target(context: JobContext, target: RestoreTarget, directory: Path) ->
     missing = NotArchivedError("the target is not archived yet")
     for _ in polling(patience, _POLL_INTERVAL, pause):
         try:
-            return _if_complete(_find_target(context, target, directory), target)
+            return _if_complete(_find_target(context, target, directory, choices), target)
         except NotArchivedError as error:
             missing = error
     raise missing

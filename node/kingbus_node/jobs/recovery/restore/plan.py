@@ -49,6 +49,7 @@ class RestoreRequest:
     source_login: Login | None = None  # for a clone, which brings the source's accounts; None for the session's
     takes_clones: bool = True
     onward: Onward | None = None
+    also_reads: Sequence[str] = ()  # objects that the caller needs at the target, to be thawed with the others
     awaits_source: Callable[[], bool] = bool  # asks whether the cluster has no source, and so uses none of `managed`
 
     def is_awaited(self, server: Address) -> bool:

@@ -32,13 +32,14 @@ from kingbus_node.jobs.copies.roles import Use
 from kingbus_node.jobs.copies.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
 from kingbus_node.jobs.recovery.restore.choose_dump import choose_dump
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
+from kingbus_node.jobs.recovery.restore.cold_plan import ColdCheck
 from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP, ServerContents, classify_contents
 from kingbus_node.jobs.recovery.restore.destination import Destination
 from kingbus_node.jobs.recovery.restore.existing_data import ExistingData
 from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.skipping import gtids_to_skip
-from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start
+from kingbus_node.jobs.recovery.restore.start import ReplayStart, check_binlogs, find_replay_start
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import survey_tables
@@ -57,6 +58,7 @@ class RestorePlanner:
         self._name = str(session.address)
         self._server = Destination(restore, session, request, note)
         self._existing = ExistingData(restore, session, request, self._server)
+        self._cold = ColdCheck(self._last, session, request)
 
     def after_clone(self, plan: RestorePlan) -> RestorePlan:
         """Return the rest of a plan whose clone has restarted the server. Raises as `plan`."""
@@ -77,7 +79,18 @@ class RestorePlanner:
         )
 
     def plan(self) -> RestorePlan:
-        """Raises OperationError, ServerError and StoreError."""
+        """Raises OperationError, ServerError and StoreError, such as ThawNeededError."""
+        with self._cold.explaining_failures():
+            plan = self._plan()
+            # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
+            if not (self._session.observer.dry_run and plan.dump is not None and is_backup_id(plan.dump.name)):
+                name = self._name if plan.dump is None else plan.dump.name
+                check_binlogs(self._restore, plan.start, name, self._session.tick)
+        if not plan.is_done:
+            self._cold.require_readable(None if plan.is_loaded else plan.dump, plan.start)
+        return plan
+
+    def _plan(self) -> RestorePlan:
         session, state, variables = self._session, self._restore.state, self._server.variables
         end, flavor = state.executed, session.dialect.flavor
         if end is None or flavor is not state.flavor:
@@ -102,6 +115,7 @@ class RestorePlanner:
             dump, start, tables = self._plan_tables(skipped, end)
         elif resumed := self._start_on_server(skipped, end):
             start = resumed
+            self._cold.chosen = None, start
         else:
             dump, start = self._choose_dump_again(skipped)
         foreign = self._server.foreign_data("" if dump is None else dump.name)
@@ -145,6 +159,11 @@ class RestorePlanner:
         )
 
     def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
+        chosen = self._choose_by_kind(wanted, skipped)
+        self._cold.chosen = chosen
+        return chosen
+
+    def _choose_by_kind(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
         request, session = self._request, self._session
         choose = partial(
             choose_dump,

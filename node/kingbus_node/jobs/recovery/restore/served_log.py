@@ -99,9 +99,17 @@ class _ArchiveReader(LogReader):
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
-    def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, target: RestoreTarget) -> None:
+    def __init__(
+        self,
+        catalog: ArchiveCatalog,
+        directory: Path,
+        cache: int,
+        target: RestoreTarget,
+        search_until: int | None = None,
+    ) -> None:
         """Find `target` in the archive, and build the log that ends there in `directory`, which is emptied first.
-        `cache` limits the bytes of downloaded objects. Raises RestoreError, StoreError or OSError.
+        `cache` limits the bytes of downloaded objects. For `search_until`, see `TargetResolver.find`. Raises
+        RestoreError, StoreError or OSError.
         """
         self.catalog = catalog
         self.target = target
@@ -119,7 +127,7 @@ class Restore:
         """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
         try:
-            self._log = self._build_log(target, newest)
+            self._log = self._build_log(target, newest, search_until)
         except BaseException:
             self._cache.close(wait=True)
             raise
@@ -278,7 +286,7 @@ class Restore:
                 _append(self._log, self._log.purge_entry(file.id))
             raise PurgedError(str(error)) from error
 
-    def _build_log(self, target: RestoreTarget, newest: ObjectMetadata) -> Log:
+    def _build_log(self, target: RestoreTarget, newest: ObjectMetadata, search_until: int | None) -> Log:
         """Build a log that ends at the target."""
         state = LogState.from_json(newest.snapshot)
         try:
@@ -288,8 +296,9 @@ class Restore:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
+        resolver = TargetResolver(self.catalog, state.flavor, newest.last, state.metadata.reset_file)
         try:
-            self.end = TargetResolver(self.catalog, state.flavor, newest.last, state.metadata.reset_file).find(target)
+            self.end = resolver.find(target, search_until)
         except RestoreError as error:
             if _is_after(target, state):
                 raise NotArchivedError(str(error)) from error
@@ -388,7 +397,9 @@ class Restore:
                 _append(log, log.purge_entry(file.id))
                 return
         if self.cold is not None:
-            raise RestoreError(f"cannot read the start of the last binlog file of the restore: {self.cold}")
+            raise RestoreError(
+                f"cannot read the start of the last binlog file of the restore: {self.cold}"
+            ) from self.cold
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
 
 

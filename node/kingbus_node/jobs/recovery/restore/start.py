@@ -29,6 +29,14 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import MySQLError
 
 
+class NoBinlogsError(OperationError):
+    """The readable binlogs do not reach from a copy's `position` to the target."""
+
+    def __init__(self, message: str, position: ExecutedSet | FilePosition) -> None:
+        super().__init__(message, Reason.POSITION)
+        self.position = position
+
+
 @dataclass(frozen=True, slots=True)
 class ReplayStart:
     """Where a replay starts. `position` has the MariaDB domains that the copy has without naming them."""
@@ -87,13 +95,14 @@ def _no_binlogs(
             raise error
         cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
     if cold is not None:
-        return _refusal(f"{name} needs older binlogs: {cold}. Or use a newer backup")
+        return NoBinlogsError(f"{name} needs older binlogs: {cold}. Or use a newer backup", position)
     has, other = f"has {str(position) or 'no GTIDs'}", "a newer"
     if isinstance(position, FilePosition):
         has, other = f"is at {position}", "another"
-    return _refusal(
+    return NoBinlogsError(
         f"{name} {has}, and the archive has no unbroken binlogs from there to the target. Use {other} backup: "
-        "`kingbus archive verify` lists what can be restored"
+        "`kingbus archive verify` lists what can be restored",
+        position,
     )
 
 

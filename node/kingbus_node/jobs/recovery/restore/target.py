@@ -12,6 +12,7 @@ refused unless one position separates the commits up to it from the later ones.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -108,11 +109,11 @@ class _Transaction(NamedTuple):
     @property
     def until_option(self) -> str:
         """The command-line option that stops after it."""
-        return f"--until-gtid {self.gtid}" if self.gtid else f"--until-position {self.end}"
+        return f"--until-gtid {self.gtid}" if self.gtid else f"--until-position {shlex.quote(str(self.end))}"
 
     @property
     def before_option(self) -> str:
-        return f"--before-gtid {self.gtid}" if self.gtid else f"--until-position {self.start}"
+        return f"--before-gtid {self.gtid}" if self.gtid else f"--until-position {shlex.quote(str(self.start))}"
 
     @property
     def search_advice(self) -> str:
@@ -139,17 +140,24 @@ class TargetResolver:
         self._earliest = _NEVER  # the earliest arrival time seen among them, Unix microseconds
         self._cold: list[ColdObjectError] = []  # cold objects that the target is in or before, newest first
 
-    def find(self, target: RestoreTarget) -> StopPosition | None:
-        """Return the stop position for a target; None for the end of the archive."""
+    def find(self, target: RestoreTarget, until: int | None = None) -> StopPosition | None:
+        """Return the stop position for a target; None for the end of the archive. If cold objects hide the target, the
+        search is repeated without the objects after that of entry `until`.
+        """
         if target.timestamp is None and not target.gtid and target.position is None:
             return None
         try:
             return self._search(target, 1, self._archive_end)
         except (_EarlierError, _LaterError):
-            raise RestoreError(
-                f"cannot find the restore target: {self._cold[0]}. Thaw any other cold objects between the "
-                "backup and the target too: `kingbus archive verify` lists them"
-            ) from None
+            cold = self._cold[0]
+        if until is not None and (last := self._catalog.readable(until)) is not None:
+            self._cold = []
+            with suppress(_EarlierError, _LaterError):
+                return self._search(target, 1, last.last)
+        raise RestoreError(
+            f"cannot find the restore target: {cold}. Thaw any other cold objects between the backup and the target "
+            "too: `kingbus archive verify --list-cold` lists them"
+        ) from cold
 
     def scan_start(self, timestamp: int) -> int:
         """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.archive.backups import BackupStore, new_backup_id
+from kingbus_node.archive.backups import BackupStore, new_backup_id, part_names
 from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.config.schema import ServeSettings
@@ -111,7 +111,12 @@ class _Verifier:
         self._tables_read = 0  # without a comparison
         self.plan = self._into.plan(
             RestoreRequest(
-                chain.first.id, managed=managed, spare=True, connections=connections, source_login=source_login
+                chain.first.id,
+                managed=managed,
+                spare=True,
+                connections=connections,
+                source_login=source_login,
+                also_reads=[*part_names(chain.last, ranges=())],
             )
         )
 
