@@ -3,8 +3,8 @@ name: kingbus
 
 x-node: &node
   image: kingbus:0.5.0
-  build:
-    context: ../..
+  # Only node-1 builds the image, because Docker can fail when several services export one tag at the same time.
+  pull_policy: never
   restart: unless-stopped
   depends_on:
     source:
@@ -48,6 +48,8 @@ services:
 
   node-1:
     <<: *node
+    build:
+      context: ../..
     environment:
       KINGBUS_NODE__NAME: node-1
       KINGBUS_RAFT__ADVERTISE: node-1:7401

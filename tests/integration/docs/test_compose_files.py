@@ -207,6 +207,13 @@ def test_service_names_and_ports_are_consistent() -> None:
     assert len(set(published)) == len(published)
 
 
+def test_one_service_builds_the_image_and_none_pulls_it() -> None:
+    nodes = [services()[node] for node in NODES]
+    (build,) = [mapping(node["build"]) for node in nodes if "build" in node]
+    assert (COMPOSE / build["context"] / "Dockerfile").is_file()
+    assert {(node["image"], node["pull_policy"]) for node in nodes} == {(nodes[0]["image"], "never")}
+
+
 def test_mounts_exist_and_volumes_are_declared() -> None:
     document = yaml.safe_load((COMPOSE / "compose.yaml").read_text())
     for service in services().values():
