@@ -9,7 +9,7 @@ import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.option_file import format_client_options, read_client_options
+from kingbus_node.dbserver.dba.option_file import CLIENT_GROUPS, OptionFile, format_client_options
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_tls_options_of_both_flavours_give_the_mode(read, options: str, mode: st
     "content",
     [
         "password=s3cret\n",
-        "[mysql]\npassword=s3cret\n",
+        "[mysqldump]\npassword=s3cret\n",
         "[client\npassword=s3cret\n",
         "[client]\npassword: s3cret\n",
         "[client]\npassword\n",
@@ -89,6 +89,43 @@ def test_bad_file_is_refused_by_name_without_its_content(read, tmp_path: Path, c
     assert "s3cret" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    ("content", "password", "groups"),
+    [
+        ("[mysql]\nuser=dba\npassword=p\nprompt=\\u> \nno-auto-rehash", b"p", "[mysql]"),
+        ("[client]\nport=1\n[mariadb-client]\nuser=dba\npassword=p", b"p", "[mariadb-client]"),
+        ("[client]\nuser=dba\n[mysql]\npassword=p", b"p", "[client] and [mysql]"),
+        ("[client]\nuser=dba\npassword=p\n[mysql]\nuser=reader\npassword=other\nnot an option", b"p", "[client]"),
+        ("[client]\nuser=dba\n[mysql]\nuser=reader\npassword=other", b"", "[client]"),
+        ("[client]\nuser=dba\n[mysql]\npassword", b"", "[client]"),
+    ],
+)
+def test_group_of_the_sql_client_completes_a_login_and_replaces_none(read, content, password, groups) -> None:
+    login = read(content)
+    assert (login.user, login.password) == ("dba", password)
+    assert f"from the {groups} group" in login.origin
+    assert (login.file is not None) == (groups == "[client]")  # advice passes that file to mysqldump
+
+
+def test_login_under_mysql_keeps_its_tls_options(read) -> None:
+    assert read("[client]\nssl-ca=/ca\n[mysql]\npassword=p\nssl-mode=VERIFY_IDENTITY").tls.mode == "verify-identity"
+
+
+def test_missing_include_is_skipped(read, tmp_path: Path) -> None:
+    assert read(f"[client]\nuser=dba\n!include {tmp_path}/gone.cnf\npassword=p\n").password == b"p"
+
+
+@pytest.mark.parametrize(
+    ("rest", "cause"), [("[mysqldump]\npassword=s3cret", "[mysqldump]"), ("!include /no/such.cnf", "/no/such.cnf")]
+)
+def test_login_without_password_names_the_likely_cause_instead_of_a_new_account(read, rest, cause) -> None:
+    assert read("[client]\nuser=dba\n").remedy_file is not None
+    login = read(f"[client]\nuser=dba\n{rest}\n")
+    assert cause in login.origin
+    assert "s3cret" not in login.origin
+    assert login.remedy_file is None
+
+
 def test_only_the_default_file_may_be_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     assert Login.read(None).password == b""
@@ -101,4 +138,4 @@ def test_only_the_default_file_may_be_missing(tmp_path: Path, monkeypatch: pytes
 def test_written_options_are_read_back(tmp_path: Path) -> None:
     options = {"password": " \"'#\\n\n\r\t\udce9 \\"}
     (tmp_path / "my.cnf").write_bytes(format_client_options(options))
-    assert dict(read_client_options(tmp_path / "my.cnf")) == options
+    assert dict(OptionFile(tmp_path / "my.cnf").options(CLIENT_GROUPS)) == options

@@ -24,7 +24,13 @@ from kingbus_node.config.schema import SourceSettings, SourceTls, TlsMode
 from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
+from kingbus_node.dbserver.dba.option_file import (
+    CLIENT_GROUPS,
+    SQL_CLIENT_GROUPS,
+    Option,
+    OptionFile,
+    format_client_options,
+)
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address, PinnedAddress
@@ -98,7 +104,8 @@ class Login:
     is_node: bool = False  # its settings are a node's, and messages name them so
     trusts_server: bool = True  # as the mysql client does, as far as the TLS options ask; see `get_public_key`
     tag: str = ""  # for each of its sessions; see `tag_sql`
-    file: Path | None = None  # the option file, which need not exist
+    file: Path | None = None  # the option file, if it gives every client program this login; it need not exist
+    remedy_file: Path | None = None  # where to put a new account's login; None if a refusal has a likelier cause
 
     @classmethod
     def of_node(cls, settings: SourceSettings) -> Self:
@@ -112,19 +119,24 @@ class Login:
         file = (path or Path(DEFAULT_FILE)).expanduser()
         if path is None and not file.exists():
             origin = f"{file} does not exist: name an option file with --defaults-file"
-            return cls(_system_user(), origin=origin, file=file)
-        options = _last_values(read_client_options(file))
+            return cls(_system_user(), origin=origin, file=file, remedy_file=file)
+        contents = OptionFile(file)
+        groups = _login_groups(contents)
+        options = _last_values(contents.options(groups))
+        unused = "" if options.get("password") else _describe_unused(contents, groups)
         if path is not None and not options:
-            raise OperationError(f"{file} has no options in a [client] group: put user= and password= there")
+            raise OperationError(f"{file} has no options in a [client] group: put user= and password= there{unused}")
         if "password" in options and options["password"] is None:
             raise OperationError(f"{file}: password has no value, and Kingbus does not ask for one. Write password=…")
+        used = contents.groups_with("user", "password") & groups or {"client"}
         return cls(
             options.get("user") or _system_user(),
             (options.get("password") or "").encode(errors="surrogateescape"),
             _tls(options, file),
             _path(options, "server-public-key-path"),
-            f"the login is from the [client] group of {file}",
-            file=file,
+            f"the login is from {_name_groups(used)} of {file}{unused}",
+            file=file if groups == CLIENT_GROUPS else None,
+            remedy_file=None if unused else file,
         )
 
     def connect(self, address: Address) -> ServerConnection:
@@ -170,14 +182,15 @@ class Login:
         """Return what to do if the DBA's account may be one that can log in only by socket, or else ''."""
         # Such an account is root@localhost. From another host, or with skip_name_resolve, the server does not find it,
         # and answers as for any unknown user. Then only the lack of a password points to it.
-        if self.file is None or (self.password and code not in (ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED)):
+        may_need_socket = not self.password or code in (ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED)
+        if self.remedy_file is None or not may_need_socket:
             return ""
         return (
             ". Kingbus logs in over TCP, but on Debian and Ubuntu root can log in only by socket. To create an "
             "administrator, start `sudo mysql` or `sudo mariadb` on the server, and run this with a PASSWORD of your "
             "own. On the source, leave out the SET, so that its replicas get the account too.\n"
             f"{_CREATE_ADMINISTRATOR}\n"
-            f"Then put user=dba and password=PASSWORD in the [client] group of {self.file}"
+            f"Then put user=dba and password=PASSWORD in the [client] group of {self.remedy_file}"
         )
 
     def start(
@@ -226,6 +239,35 @@ def _system_user() -> str:
         return getpass.getuser()
     except (KeyError, OSError):  # a container's user may have no name
         return "root"
+
+
+def _login_groups(contents: OptionFile) -> frozenset[str]:
+    """Return the groups to read. Those of the SQL client count only if they complete the login of ``[client]``.
+
+    They never replace it, because people also keep a less privileged account there for interactive work.
+    """
+    common = _last_values(contents.options(CLIENT_GROUPS))
+    given = {name: common[name] for name in ("user", "password") if name in common}
+    if len(given) == 2:
+        return CLIENT_GROUPS
+    merged = _last_values(contents.options(SQL_CLIENT_GROUPS))
+    completed = {name: merged[name] for name in ("user", "password") if merged.get(name)}
+    return SQL_CLIENT_GROUPS if given.items() < completed.items() else CLIENT_GROUPS
+
+
+def _describe_unused(contents: OptionFile, groups: frozenset[str]) -> str:
+    """Return sentences on where the password that a login lacks may be, to end a message with, or else ''."""
+    text = ""
+    if others := contents.groups_with("password") - groups:
+        text += f". The password in {_name_groups(others)} is not used: put that login in [client]"
+    for path in contents.missing:
+        text += f". The included file {path} was not found"
+    return text
+
+
+def _name_groups(groups: set[str]) -> str:
+    names = " and ".join(f"[{group}]" for group in sorted(groups))
+    return f"the {names} group" if len(groups) == 1 else f"the {names} groups"
 
 
 def _last_values(options: Iterable[Option]) -> dict[str, str | None]:

@@ -4,16 +4,19 @@ line may hold a password.
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.util import text_files
 
 CLIENT_GROUPS: Final = frozenset(("client", "client-server", "client-mariadb"))
 """The groups that all client programs read. The last two are MariaDB's."""
+SQL_CLIENT_GROUPS: Final = CLIENT_GROUPS | {"mysql", "mariadb-client"}
+"""The groups that the programs ``mysql`` and ``mariadb`` read."""
 
 _MAX_DEPTH: Final = 10
 _SPACE: Final = " \t\r\v\f"
@@ -24,30 +27,62 @@ Option = tuple[str, str | None]
 """A name, with hyphens and without ``loose-``, and its value. Surrogate escapes stand for bytes that are not UTF-8."""
 
 
-def read_client_options(path: Path, depth: int = 0) -> Iterator[Option]:
-    """Yield the options for client programs in the file and in those that it includes. Raises OperationError."""
-    group = None
-    for number, raw in enumerate(_lines(path), 1):
-        line, where = raw.strip(_SPACE), f"{path}, line {number}"
-        if not line or line[0] in "#;":
-            continue
-        if line[0] == "!":
-            if depth == _MAX_DEPTH:
-                raise OperationError(f"{where}: the option files include one another. Remove the !include")
-            for included in _included(line, where):
-                yield from read_client_options(included, depth + 1)
-        elif line[0] == "[":
-            if "]" not in line:
-                raise OperationError(f"{where}: expected ] after the group's name")
-            group = line[1 : line.index("]")].strip(_SPACE).lower()
-        elif group is None:
-            raise OperationError(f"{where}: expected a group, such as [client], before the first option")
-        elif group in CLIENT_GROUPS:
-            name, has_value, value = _without_comment(line).partition("=")
-            name = name.strip(_SPACE).lower().replace("_", "-").removeprefix("loose-")
-            if not re.fullmatch(r"[\w.-]+", name):
-                raise OperationError(f"{where}: expected an option in the form name=value")
-            yield name, _unquote(value.strip(_SPACE)) if has_value else None
+class _Entry(NamedTuple):
+    group: str
+    option: Option
+    where: str
+
+
+class OptionFile:
+    """The options of a file and of the files that it includes.
+
+    :ivar missing: the files of ``!include`` that do not exist. They are skipped, as the servers' clients skip them.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Read the files. Raises OperationError."""
+        self.missing: list[Path] = []
+        self._entries: list[_Entry] = []
+        self._read(path, depth=0)
+
+    def options(self, groups: Collection[str]) -> Iterator[Option]:
+        """Yield the options of these groups, in the order of the files. Raises OperationError."""
+        for group, (name, value), where in self._entries:
+            if group in groups:
+                if not re.fullmatch(r"[\w.-]+", name):
+                    raise OperationError(f"{where}: expected an option in the form name=value")
+                yield name, value
+
+    def groups_with(self, *names: str) -> set[str]:
+        """Return the groups that have one of these options."""
+        return {group for group, (name, _), _ in self._entries if name in names}
+
+    def _read(self, path: Path, depth: int) -> None:
+        group = None
+        for number, raw in enumerate(_lines(path), 1):
+            line = raw.strip(_SPACE)
+            where = f"{path}, line {number}"
+            if not line or line[0] in "#;":
+                continue
+            if line[0] == "!":
+                if depth == _MAX_DEPTH:
+                    raise OperationError(f"{where}: the option files include one another. Remove the !include")
+                for included in _included(line, where):
+                    self._include(included, depth + 1)
+            elif line[0] == "[":
+                if "]" not in line:
+                    raise OperationError(f"{where}: expected ] after the group's name")
+                group = line[1 : line.index("]")].strip(_SPACE).lower()
+            elif group is None:
+                raise OperationError(f"{where}: expected a group, such as [client], before the first option")
+            else:
+                self._entries.append(_Entry(group, _parse_option(line), where))
+
+    def _include(self, path: Path, depth: int) -> None:
+        if os.path.exists(path):  # noqa: PTH110 - Path.exists raises for a closed directory, before Python 3.14
+            self._read(path, depth)
+        else:
+            self.missing.append(path)
 
 
 def format_client_options(options: Mapping[str, str]) -> bytes:
@@ -78,6 +113,12 @@ def _included(line: str, where: str) -> list[Path]:
         return sorted(file for file in path.iterdir() if file.suffix == ".cnf")
     except OSError as error:
         raise OperationError(f"{where}: cannot read the directory {path}: {error.strerror}") from error
+
+
+def _parse_option(line: str) -> Option:
+    name, has_value, value = _without_comment(line).partition("=")
+    name = name.strip(_SPACE).lower().replace("_", "-").removeprefix("loose-")
+    return name, _unquote(value.strip(_SPACE)) if has_value else None
 
 
 def _without_comment(line: str) -> str:
