@@ -7,13 +7,13 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Self
 from urllib.parse import quote, urlsplit
 
+from kingbus_node.util.pem import client_context
 from kingbus_node.util.tls_errors import clear_tls_errors
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -83,10 +83,7 @@ class ServiceApi:
         connection: http.client.HTTPConnection
         try:
             if url.scheme == "https":
-                context = ssl.create_default_context(cafile=self.ca_file)
-                # Python 3.13 sets this flag. It refuses a CA without a key identifier, as old EKS clusters have,
-                # which Kubernetes' own clients accept. The chain and the host name are still verified.
-                context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+                context = client_context(self.ca_file)
                 clear_tls_errors()  # left by the previous connection
                 connection = http.client.HTTPSConnection(url.hostname, url.port, timeout=_TIMEOUT, context=context)
             else:

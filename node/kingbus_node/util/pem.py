@@ -30,9 +30,17 @@ def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | Non
 
 
 def client_context(ca: Path | None) -> ssl.SSLContext:
-    """Return Python's default client context, which trusts only `ca`, or without it the system's authorities."""
+    """Return a client context that trusts only `ca`, or without it the system's authorities.
+
+    Python 3.13 changed two defaults. Both are set here, so that every Python accepts the same certificates.
+    """
     text = None if ca is None else _converted_ca(ca)
-    return ssl.create_default_context(cafile=None if text else ca, cadata=text)
+    context = ssl.create_default_context(cafile=None if text else ca, cadata=text)
+    # The strict checks refuse a CA without key usage, as `openssl req -x509` makes it, or without a key identifier, as
+    # old EKS clusters have. curl and Kubernetes' clients accept both. The chain and the host name are still verified.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca` may be an intermediate authority
+    return context
 
 
 def _converted_ca(path: Path) -> str | None:

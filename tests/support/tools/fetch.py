@@ -42,6 +42,7 @@ def fetch_all() -> None:
         fetch()
     for version in conda_python.VERSIONS:
         conda_python.ensure(version)
+    conda_python.ensure_environment(conda_python.OF_IMAGE)
     if os.geteuid() == 0:  # only root can run it
         browser.ensure()
 
