@@ -137,3 +137,12 @@ def test_rotation_warns_only_of_nodes_whose_checks_need_the_token(monkeypatch):
             deployment = SimpleNamespace(clients=lambda: clients, files=None, old_nodes=())
             RunningNodes(deployment, SimpleNamespace(note=notes.append), force=False).warn_of_checks_with_token()
     assert [note.split()[1] for note in notes] == ["old"]
+
+
+@pytest.mark.parametrize("candidate", ["db#2:3306", "db'2:3306", "$HOME:3306", "db2,db3:3306", "dö:3306"])
+def test_host_that_haproxy_does_not_allow_is_left_out_with_a_warning(tmp_path, candidate):
+    for _new_then_existing in range(2):
+        assert f"leaves out {candidate}," in write(tmp_path, candidate)
+        text = (tmp_path / "haproxy.cfg").read_text()
+        assert candidate not in text
+        assert "/route?servers=db1:3306\n" in text

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Final
 
 from kingbus_node.jobs.cluster_files.files import HAPROXY, ClusterFiles, write_private
@@ -196,6 +197,8 @@ _AMENDMENTS: Final = {"var(proc.full)": _FULL_REPLICAS, "kingbus-away": _CUT_OFF
 text that shows that a file has that amendment.
 """
 _NEEDS_ROOT: Final = frozenset(("usesrc", "namespace", "external-check"))
+_HOST: Final = re.compile(r"[\w.:-]+", re.ASCII)
+"""The characters that HAProxy allows in a server's name."""
 _LIST: Final = re.compile(r"(?<=/route\?servers=)[\w.:,-]*")
 _SECTION: Final = re.compile(r"\s*(?:(?:listen|backend)\s+([\w.:-]+)|(global|frontend|defaults|peers|ring|userlist)\b)")
 
@@ -214,17 +217,38 @@ def configuration(servers: Sequence[Address], nodes: Sequence[Address], *, tls: 
 
 
 def write_configuration(files: ClusterFiles) -> str | None:
-    """Create or update the file of a cluster with failover. Return a note if that changed it. Raises OSError."""
+    """Create or update the file of a cluster with failover. Raises OSError.
+
+    Return a note if that changed the file, or if an address cannot be written in it.
+    """
     source = files.config.source
     if not files.hosts or source.failover.mode == "off":
         return None
     admins = {host: files.config_of(host).admin for host in files.hosts}
     nodes = [Address(host, admin.listen.port) for host, admin in admins.items()]
-    text = configuration(source.servers, nodes, tls=any(admin.tls.cert for admin in admins.values()))
     path = files.directory / HAPROXY
+    invalid = [address for address in (*source.servers, *nodes) if not _HOST.fullmatch(address.host)]
+    note = _write(
+        path,
+        [server for server in source.servers if server not in invalid],
+        [node for node in nodes if node not in invalid],
+        tls=any(admin.tls.cert for admin in admins.values()),
+    )
+    if not invalid:
+        return note
+    warning = (
+        f"Warning: {path} leaves out {', '.join(map(str, invalid))}, so HAProxy cannot route there. Use a host name "
+        "that has only ASCII letters, digits, dots, hyphens and underscores, or an IP address."
+    )
+    return f"{note} {warning}" if note else warning
+
+
+def _write(path: Path, servers: Sequence[Address], nodes: Sequence[Address], *, tls: bool) -> str | None:
+    """Create or update the file, and return a note if that changed it."""
+    text = configuration(servers, nodes, tls=tls)
     note = f"{path} lets HAProxy route applications to the source."
     if path.exists():
-        if updated := update(path.read_bytes().decode(errors="surrogateescape"), source.servers, nodes):
+        if updated := update(path.read_bytes().decode(errors="surrogateescape"), servers, nodes):
             text, note = updated, f"{path} has changed. If you use HAProxy, install that file and reload it."
         else:
             note = f"{path} is left as it is, because Kingbus cannot find its lists there. Compare it with {path}.new."
