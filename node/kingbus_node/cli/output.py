@@ -107,13 +107,14 @@ class Report:
         self._parts: list[tuple[RenderableType, str]] = []
 
     def pairs(self, values: Mapping[str, str]) -> Report:
-        """Add one ``name  value`` line for each item."""
-        values = {name: printable(value, lines=True) for name, value in values.items()}
+        """Add one ``name  value`` line for each item. No value can start another line."""
+        # MySQL writes a GTID set with a line break after each comma.
+        values = {name: printable(value.replace(",\n", ",")) for name, value in values.items()}
         grid = Table.grid(padding=(0, 2))
         grid.add_column(style="bold")
         grid.add_column(overflow="fold")
         for name, value in values.items():
-            grid.add_row(name, _styled(_AFTER_COMMA.sub(", ", value)))  # lets a long GTID set wrap after a comma
+            grid.add_row(name, _styled(_with_wrapping_points(value)))
         self._parts.append((grid, _aligned([[name, value] for name, value in values.items()])))
         return self
 
@@ -174,6 +175,12 @@ def print_outcome(fields: Mapping[str, object], lines: Iterable[str], form: Form
         return
     for line in lines:
         click.echo(f"-- {printable(line)}" if dry_run else printable(line))
+
+
+def _with_wrapping_points(value: str) -> str:
+    """Add a space after each comma, so that a long GTID set wraps there. In a command, that would split a word."""
+    may_have_command = "`" in value or " --" in value
+    return value if may_have_command else _AFTER_COMMA.sub(", ", value)
 
 
 def _styled(value: str) -> Text:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from unit.admin.fakes import STATUS, FakeNode
+from unit.admin.fakes import REPLICA, STATUS, FakeNode
 from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
@@ -123,3 +123,12 @@ def test_archive_size_is_unknown_until_its_objects_are_counted(objects, size):
     with serving(FakeNode(replace(STATUS, archive=ArchiveStatus("s3://b", parcels=objects, bytes=7)))) as server:
         printed = run(f"http://{server.address}", "archive", "status")[1]
     assert f"Size {size}" in [" ".join(line.split()) for line in printed.splitlines()]
+
+
+@pytest.mark.parametrize("connected", [True, False])
+def test_newline_in_a_replicas_uuid_starts_no_line(connected):
+    def lines(uuid):
+        replica = replace(REPLICA, id=uuid, uuid=uuid, connected=connected, error=None if connected else "purged")
+        return report(replace(STATUS, replicas=[replica])).plain.splitlines()
+
+    assert len(lines("a\nProtected  yes")) == len(lines("a"))
