@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +17,7 @@ from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_opt
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.typed import spelling
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
+from kingbus_node.util.suggestions import FOR_PLUGIN, shell_words, suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
@@ -162,7 +161,7 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
     is_kubernetes = kubernetes.has_manifests(files.directory)
     spell = (FOR_PLUGIN if is_kubernetes and not spelling().is_plugin else spelling()).command
     if is_kubernetes:
-        yield f"kubectl apply -f {shlex.quote(str(files.directory / MANIFESTS))}"
+        yield f"kubectl apply -f {shell_words(files.directory / MANIFESTS)}"
     elif result.is_running:
         yield f"{spell(suggest('config apply', *to))}    # if the nodes lack these files"
     elif files.hosts:

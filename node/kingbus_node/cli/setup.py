@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import shlex
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
@@ -16,6 +15,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.suggestions import shell_words
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.setup import SetupResult
@@ -107,7 +107,7 @@ def _describe(result: SetupResult) -> Iterator[str]:
         yield f"{hosts} are all this machine. To try the cluster here, run:\n\n{result.trial}"
         yield "The commands below are for one machine each."
     yield "Install Kingbus in /opt/kingbus on each host, then start the nodes:\n"
-    yield f"{shlex.quote(result.script)}\n. {shlex.quote(result.environment)}"
+    yield f"{shell_words(result.script)}\n. {shell_words(result.environment)}"
 
 
 def _prompt_for_source(

@@ -32,6 +32,7 @@ from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
@@ -271,4 +272,4 @@ class Drainer:
             except (Disconnected, DeadlineMissedError):
                 raise
             except (ServerError, CommandRejected) as error:
-                logger.warning("`kingbus source rejoin %s` remains to be done: %s", endpoint, error)
+                logger.warning("%s remains to be done: %s", suggest("source rejoin", endpoint), error)

@@ -7,7 +7,6 @@ whether the new primary gets those transactions, or goes without them.
 from __future__ import annotations
 
 import logging
-import shlex
 import zlib
 from dataclasses import dataclass
 
@@ -27,7 +26,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
-from kingbus_node.util.suggestions import Spelling, suggest
+from kingbus_node.util.suggestions import Spelling, shell_words, suggest
 
 logger = logging.getLogger(__name__)
 
@@ -155,16 +154,16 @@ def _apply(file: str, state: LogState, info: SourceInfo, dumps: ExtraDumps) -> W
     elif isinstance(state.executed, GtidSet) and comparison.errant():
         text += (
             f" It has newer writes, which they may collide with or overwrite: read {dialect.binlog_program} -v "
-            f"{file} first."
+            f"{shell_words(file)} first."
         )
     if source_identity(state) == info.identity:  # its files now differ from the log's
         text += f" Then run {_switch(dumps)}."
     else:
         text += " The cluster then continues by itself."
-    host, port = shlex.quote(dumps.endpoint.host), dumps.endpoint.port
+    server = shell_words(f"--host={dumps.endpoint.host}", f"--port={dumps.endpoint.port}")
     # With comments, the client of MySQL 8.4 stops at CREATE TABLE … AS SELECT.
-    client = f"{dialect.client_programs[0]} --binary-mode --skip-comments --host={host} --port={port}"
-    return WayToContinue(text, f"{dialect.binlog_program} {file} | {client}")
+    client = f"{dialect.client_programs[0]} --binary-mode --skip-comments"
+    return WayToContinue(text, f"{dialect.binlog_program} {shell_words(file)} | {client} {server}")
 
 
 def _switch(dumps: ExtraDumps, *options: str) -> str:

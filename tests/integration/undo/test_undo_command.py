@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 import pytest
+from support.pasting import pasted
 from support.servers.chain import NO_GTIDS
 from support.servers.undo_site import MARIADB, MYSQL, UndoSite, rows_of
 from unit.cli.runner import kingbus
@@ -417,6 +418,19 @@ def test_triggers_are_refused_without_the_right_to_binlog_statements(site):
         with global_settings(site, binlog_row_image="MINIMAL"):
             is_free = site.release == "mysql-5.7"  # any account may set it there
             assert site.undo(*names, code=3, user="managed")["reason"] == ("triggers" if is_free else "settings")
+
+
+def test_keep_table_advice_works_when_pasted(mysql, tmp_path):
+    name = "`touch it's $old`"
+    mysql.run(
+        f"{TABLE}; CREATE TABLE {name} (id INT PRIMARY KEY); "
+        f"CREATE TRIGGER odd BEFORE DELETE ON {name} FOR EACH ROW SET @x = 1"
+    )
+    names = mysql.mistake(f"BEGIN; DELETE FROM t; INSERT INTO {name} VALUES (7); COMMIT")
+    advice = mysql.undo(*names, code=3, user="managed")["stderr"].split("or add ")[1].split(" to leave")[0]
+    mysql.undo(*names, *pasted(advice, tmp_path), user="managed")
+    assert mysql.source.sql("SELECT * FROM d.t")
+    assert mysql.source.sql(f"SELECT * FROM d.{name}")
 
 
 def test_privileges_that_the_refusal_names_are_enough_for_triggers(site):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime
 import math
-import shlex
 from urllib.parse import urlsplit
 
 import click
@@ -14,6 +13,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.output import Format, Report, exact_utc, output_option, printable, show, text
 from kingbus_node.cli.times import parse_range
+from kingbus_node.util.suggestions import shell_words
 
 _FIELDS = ("file", "position", "gtid", "time", "microseconds")
 
@@ -82,4 +82,4 @@ def _mysqlbinlog_command(found: BinlogPosition, host: str, end: float | None) ->
         "-v",
         found.file,
     ]
-    return shlex.join(words)
+    return shell_words(*words)

@@ -6,7 +6,6 @@ import base64
 import contextlib
 import itertools
 import json
-import shlex
 import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -23,6 +22,7 @@ from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
 from kingbus_node.cli.output import printable
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
 
 _KEPT_SECONDS: Final = 3600  # for which a Job that ended unseen keeps its result, and its login
@@ -168,7 +168,7 @@ class JobRunner:
             print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(str(error))}")
 
     def _hint(self, verb: str) -> str:
-        return shlex.join(self._kubectl.command(verb, f"job/{self.name}"))
+        return shell_words(*self._kubectl.command(verb, f"job/{self.name}"))
 
     def _final_condition(self) -> Json | None:
         conditions = self._job.get("status", {}).get("conditions", ())

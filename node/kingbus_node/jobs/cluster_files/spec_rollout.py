@@ -33,6 +33,7 @@ from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
 from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
 
 _SPEC_DIGEST: Final = "kingbus.io/asked"  # the annotation by which the operator says which spec a pod runs
@@ -166,8 +167,8 @@ class SpecRollout:
         fields = {"source": "source.endpoints, source.failover and source.publicKeys", "access": "spec.access"}
         for name in changed:
             self._observer.note_once(
-                f"Copy {fields[name]} from `kubectl get blc {self._name} -o yaml` into your manifest. Kubernetes "
-                "refuses one that would undo this change."
+                f"Copy {fields[name]} from `kubectl get blc {shell_words(self._name)} -o yaml` into your "
+                "manifest. Kubernetes refuses one that would undo this change."
             )
         if names := ", ".join(sorted(self._secrets.changed)):
             self._observer.note_once(f"Kubernetes now refuses a manifest with the old values of Secret {names}.")
@@ -181,8 +182,8 @@ class SpecRollout:
             lambda: self._is_in_effect(mounted), _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt
         ):
             raise OperationError(
-                f"the pods of {self._name} do not have the change yet: `kubectl describe blc {self._name}` says "
-                "why. Then run this command again"
+                f"the pods of {self._name} do not have the change yet: "
+                f"`kubectl describe blc {shell_words(self._name)}` says why. Then run this command again"
             )
         if mounted:
             self._observer.check_interrupt(_RELOAD_TIME)

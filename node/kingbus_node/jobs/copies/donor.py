@@ -23,6 +23,7 @@ from kingbus_node.jobs.copies.history import History, check_history, describe_un
 from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
+from kingbus_node.util.suggestions import shell_words
 
 _CHUNK: Final = 1 << 20
 
@@ -69,7 +70,7 @@ def check_donor(
         # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
         raise OperationError(
             f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data. Use --from "
-            f"{cluster.source}",
+            f"{shell_words(cluster.source)}",
             Reason.POSITION,
         )
     check_gtids(donor, cluster, gtids)

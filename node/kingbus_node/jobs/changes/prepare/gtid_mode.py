@@ -26,6 +26,7 @@ from kingbus_node.jobs.changes.prepare.gtid_obstacles import application_obstacl
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.util.suggestions import shell_words
 
 WITHOUT_GTIDS: Final = (
     "The source has no GTIDs, so the cluster will follow it by file and position. GTIDs would add failover, a switch "
@@ -121,7 +122,7 @@ class GtidChange:
         for server in left:
             self._observer.note(
                 f"{server.address} is delayed, so it keeps gtid_mode = {_PERMISSIVE}, which takes both kinds of "
-                f"transaction. After its delay, run this again with --gtids --replica {server.address}."
+                f"transaction. After its delay, run this again with --gtids --replica {shell_words(server.address)}."
             )
         return [
             f"Add enforce_gtid_consistency = {'OFF' if server in left else 'ON'} and gtid_mode = "

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.util.suggestions import shell_words
 
 _NON_TRANSACTIONAL: Final = (
     "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES JOIN information_schema.ENGINES "
@@ -46,7 +47,8 @@ def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], clus
         if not (source.lacks_gtids or server.lacks_gtids) or not server.channels:
             continue
         channel, name = server.channels[0], server.address
-        by_hand = f"Give it gtid_mode = ON_PERMISSIVE, and name it only by --ignore-replica {server.identity.uuid}"
+        option = shell_words("--ignore-replica", server.identity.uuid)
+        by_hand = f"Give it gtid_mode = ON_PERMISSIVE, and name it only by {option}"
         if len(server.channels) > 1:
             yield f"{name} has several sources. {by_hand}"
         elif not channel.is_working:

@@ -6,7 +6,6 @@ cluster, and would get the DBA's if its address were trusted.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -17,7 +16,7 @@ from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import shell_words, suggest
 
 
 @dataclass(slots=True)
@@ -69,7 +68,7 @@ def _describe_readers(readers: Sequence[Replica], default_port: int) -> Iterator
     for reader in readers:
         host = Address.parse(reader.host).host
         if reader.connected:
-            options.append(f"--replica {shlex.quote(str(Address(host, reader.report_port or default_port)))}")
+            options += ["--replica", str(Address(host, reader.report_port or default_port))]
         else:  # its address may be another machine's by now
             yield (
                 f"the cluster's replica {reader.id} at {host} is not connected. Start it, or if it is gone, run "
@@ -79,7 +78,7 @@ def _describe_readers(readers: Sequence[Replica], default_port: int) -> Iterator
         names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.connected)
         yield (
             f"the cluster's replicas need GTIDs too, and get your password only if you name them: {names}. If these "
-            f"addresses are your servers, add `{' '.join(options)}`. For one that is no MySQL server, add "
+            f"addresses are your servers, add `{shell_words(*options)}`. For one that is no MySQL server, add "
             "--ignore-replica ID"
         )
 
@@ -100,5 +99,5 @@ def _unknown_replicas(server: ServerPlan, expected: int, known: Collection[str])
         if replica.uuid and replica.uuid not in known:
             yield (
                 f"{server.address} has a replica with server_id {replica.server_id}. Name it with --replica HOST:PORT, "
-                f"or if it is no MySQL server, add --ignore-replica {replica.uuid}"
+                f"or if it is no MySQL server, add --ignore-replica {shell_words(replica.uuid)}"
             )

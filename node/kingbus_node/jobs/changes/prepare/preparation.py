@@ -47,6 +47,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.plugin_settings import restore_settings
 from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import shell_words
 
 _DEFAULT_SERVER_ID: Final = 1
 _START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
@@ -285,7 +286,7 @@ class _Preparation:
             found.obstacles.clear()  # without the cluster's answer, it would count as an unknown replica itself
             found.obstacles.append(
                 f"the cluster reads from it, and could not be asked for its replicas ({self._no_answer}). Run "
-                f"`. {self._files.directory}/env`, or give --admin"
+                f"`. {shell_words(self._files.directory)}/env`, or give --admin"
             )
         elif source.lacks_gtids and cluster is None and self._files.hosts:
             self._observer.note("No node is running, so only the replicas that you name with --replica get GTIDs.")

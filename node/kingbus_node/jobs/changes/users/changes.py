@@ -29,7 +29,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _FILTER_STEPS: Final = (
     "If you add a table to its filter, its replicas and CDC tools get only the later changes to that table. "
@@ -129,7 +129,9 @@ class _UsersChange:
             return
         problem = f"{users.shown} has the user {name} with other values for {', '.join(keys)}. Nothing was changed"
         if current.query_as not in (None, wanted.query_as):
-            raise OperationError(f"{problem}. Give --query-as {current.query_as}, or first remove the user")
+            raise OperationError(
+                f"{problem}. Give --query-as {shell_words(current.query_as)}, or first remove the user"
+            )
         if not request.replace:
             steps = f". {_FILTER_STEPS}" if "tables" in keys else ""
             raise OperationError(f"{problem}. To change the user, give all its options and --replace{steps}")

@@ -7,7 +7,6 @@ There are two signs of unlogged data. A MySQL dump leaves another server's GTIDs
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Final, TypeAlias
@@ -44,6 +43,7 @@ from kingbus_node.jobs.recovery.search.model import Criteria
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import shell_words
 
 _Contents: TypeAlias = Mapping[str, Collection[TableName]]  # the tables and views of each database
 _CREATING: Final = ("CREATE TABLE", "CREATE VIEW", "CREATE SEQUENCE", "RENAME")
@@ -169,14 +169,14 @@ class DiscardedData:
         session = self._session
         program, *options = ["mariadb-dump"] if session.dialect.is_mariadb else ["mysqldump", "--set-gtid-purged=OFF"]
         options += ["--single-transaction", "--routines", "--events", "--hex-blob", "--databases", "--", *databases]
-        return f"{self._client(program, session.login, session.address)} {shlex.join(options)}"
+        return f"{self._client(program, session.login, session.address)} {shell_words(*options)}"
 
     def _client(self, program: str, login: Login, server: Address) -> str:
         if self._context.is_remote or login.file is None or not login.file.is_file():
             account = [f"--user={login.user}", *(["--password"] if login.password else [])]
         else:
             account = [f"--defaults-file={login.file}"]
-        return shlex.join([program, *account, "--protocol=tcp", f"--host={server.host}", f"--port={server.port}"])
+        return shell_words(program, *account, "--protocol=tcp", f"--host={server.host}", f"--port={server.port}")
 
 
 def _read_contents(server: Queries) -> _Contents:

@@ -31,6 +31,7 @@ from kingbus_node.jobs.recovery.undo.lost_tables import STAGING_SUFFIX
 from kingbus_node.jobs.recovery.undo.mistake import MAX_TRANSACTIONS
 from kingbus_node.jobs.recovery.undo.records import ANY_RECORD, RangeRecord
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import shell_words
 
 _RANGE_OPTIONS: Final = ("--time", "--until")
 
@@ -148,7 +149,8 @@ class Matches:
         has_past = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
         if has_past and self._binlogs.starts_at_oldest and first is not None and (self._criteria.since or 0) < first:
             raise CannotUndoError(
-                f"the range starts before the oldest binlog. To undo what is there, give --time {_time(first)}",
+                "the range starts before the oldest binlog. To undo what is there, give "
+                f"--time {shell_words(_time(first))}",
                 Obstacle.NOT_IN_BINLOG,
             )
 

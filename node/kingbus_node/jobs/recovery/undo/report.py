@@ -21,6 +21,7 @@ from kingbus_node.jobs.recovery.undo.ledger import ConflictKind, Needless
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableConflictsError, UndoResult
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import shell_words
 
 _LISTED: Final = 100  # conflicts
 
@@ -78,7 +79,8 @@ def report_conflicts(
         raise ConflictsError(
             f"{problem} The rows of {unpaired} cannot be skipped: a spare server shows an update as a delete and an "
             "insert if the key has changed or the table has none, so skipping could lose or double a row. Revert the "
-            f"later changes of those rows first, or add --keep-table {unpaired} to leave that table as it is"
+            f"later changes of those rows first, or add --keep-table {shell_words(unpaired)} to leave that table as "
+            "it is"
         )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -43,7 +42,7 @@ from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import collecting_rarely
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _LOCK: Final = "kingbus_undo"
 _LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
@@ -205,7 +204,7 @@ class UndoRun:
         if remaining < result.conflicts:
             options = [word for column in harmless for word in ("--keep-column", column)]
             resolved = f"{result.conflicts - remaining:,} of {result.conflicts:,}"
-            note(f"  {shlex.join(options)} (recommended, resolves {resolved}): {unrestored.if_kept(harmless)}")
+            note(f"  {shell_words(*options)} (recommended, resolves {resolved}): {unrestored.if_kept(harmless)}")
         note(f"  --skip-conflicts: {unrestored.if_skipped()}")
         if values := unrestored.if_kept(column for column in result.conflict_columns if column not in harmless):
             note(f"  --keep-column (not recommended, because these may be the damaged values): {values}")
@@ -285,5 +284,6 @@ def _check_numbering(mistake: Mistake, since: LogSince) -> None:
             if part.columns is None:
                 raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
             raise OperationError(
-                f"{problem} without --spare. Undo that run's transactions first, or add --keep-table {part.table}"
+                f"{problem} without --spare. Undo that run's transactions first, or add "
+                f"--keep-table {shell_words(part.table)}"
             )

@@ -31,6 +31,7 @@ from kingbus_node.jobs.recovery.undo.mistake import Mistake, Piece
 from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION, check_spelling, inverse_sql
 from kingbus_node.jobs.recovery.undo.survey import Assignment
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.util.suggestions import shell_words
 
 _Write: TypeAlias = RowRun | RowChange | str
 
@@ -90,7 +91,7 @@ class Writer:
         problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
         return CannotUndoError(
             f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements. Use an "
-            f"account with {privileges}, or add --keep-table {table.name} to leave that table as it is",
+            f"account with {privileges}, or add --keep-table {shell_words(table.name)} to leave that table as it is",
             Obstacle.TRIGGERS,
         )
 

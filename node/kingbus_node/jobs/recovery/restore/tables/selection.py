@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies, Need
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import shell_words
 
 WHOLE_SERVER: Final = "Restore the whole server, without --table"
 _MAX_ADDED: Final = 1000  # tables; a filter tries each pattern on each new name
@@ -98,7 +99,8 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
     problem = f"--table {text} matches no table at the target"
     for name, gtid in reversed(found.removed.items()):
         if pattern.may_match(name):
-            option = f"--before-gtid {gtid}" if gtid else "--until-position with what `kingbus binlogs search` finds"
+            by_position = "--until-position with what `kingbus binlogs search` finds"
+            option = shell_words("--before-gtid", gtid) if gtid else by_position
             return OperationError(
                 f"{problem}: {name} was dropped or renamed earlier. To get it as it was then, use {option}",
                 Reason.FILTERED,
@@ -137,7 +139,7 @@ def _add_needed(
         if len(added) > _MAX_ADDED:
             raise OperationError(
                 f"the replay needs over {_MAX_ADDED:,} other tables. Choose their databases with a wildcard, such as "
-                f"--table '{TableName(next(iter(missing)).database, None)}'",
+                f"--table {shell_words(TableName(next(iter(missing)).database, None))}",
                 Reason.FILTERED,
             )
 

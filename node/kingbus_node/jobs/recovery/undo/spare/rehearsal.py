@@ -49,6 +49,7 @@ from kingbus_node.jobs.recovery.undo.spare.workbench import Workbench, end_compa
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import free_large_buffers
+from kingbus_node.util.suggestions import shell_words
 
 
 class NothingToCompareError(Exception):
@@ -218,7 +219,8 @@ def _read_tables(bench: Workbench, names: Iterable[TableName]) -> dict[TableName
 
 def check_kind(origin: Origin, name: TableName, table: TableDefinition) -> None:
     """Raise CannotUndoError for a table whose changes no undo takes back."""
-    refuse, others = origin.transaction.cannot_undo, f"To undo the other tables, add --keep-table {name}"
+    refuse = origin.transaction.cannot_undo
+    others = f"To undo the other tables, add --keep-table {shell_words(name)}"
     if table.kind != "BASE TABLE":
         raise refuse(Obstacle.TABLE_TYPE, f"may have changed {name}, whose type is {table.kind}. {others}")
     if table.engine != "InnoDB":
