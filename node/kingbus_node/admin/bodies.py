@@ -10,6 +10,7 @@ from typing import Annotated, TypeVar
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, field_validator
 
+from kingbus_node.admin.content_encoding import read_content
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
 from kingbus_node.util import audit
@@ -220,10 +221,9 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
     if request.content_type != "application/json":
         # This also blocks cross-site requests: browsers send this content type only after a CORS preflight.
         raise CommandRejected("expected a body of Content-Type: application/json", Rejection.WRONG_FORMAT)
-    if request.headers.get("Content-Encoding", "identity").lower() != "identity":
-        raise CommandRejected("expected an uncompressed body, without Content-Encoding", Rejection.WRONG_FORMAT)
+    content = await read_content(request)
     try:
-        document: object = json.loads(await request.read())
+        document: object = json.loads(content)
     except (ValueError, RecursionError) as error:  # RecursionError: nested too deeply
         raise CommandRejected(f"expected a JSON object as body: {error}", Rejection.MALFORMED) from error
     try:

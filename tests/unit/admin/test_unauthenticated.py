@@ -6,10 +6,14 @@ import gzip
 import http.client
 import logging
 import socket
+import zlib
+from functools import partial
 
 import pytest
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
+
+from kingbus_node.util.zstd import zstd
 
 
 @pytest.fixture
@@ -39,9 +43,20 @@ def test_body_of_a_refused_request_is_not_decompressed(connection, encoding):
     assert status_of(connection, b"GET /livez") == 200
 
 
-def test_compressed_body_is_refused_even_with_the_token(connection):
-    headers = b"Authorization: Bearer s3cret", b"Content-Type: application/json", b"Content-Encoding: gzip"
-    assert status_of(connection, b"PUT /v1/source", *headers, body=gzip.compress(b"{}")) == 415
+@pytest.mark.parametrize(
+    ("encoding", "compress"),
+    [
+        (b"gzip", gzip.compress),
+        (b"deflate", zlib.compress),
+        (b"deflate", partial(zlib.compress, wbits=-15)),
+        (b"zstd", zstd.compress),
+    ],
+)
+def test_body_of_an_authorized_request_is_decompressed_up_to_the_limit(connection, encoding, compress):
+    headers = b"Authorization: Bearer s3cret", b"Content-Type: application/json", b"Content-Encoding: " + encoding
+    assert status_of(connection, b"PUT /v1/source", *headers, body=compress(b'{"unknown": 1}')) == 422
+    assert status_of(connection, b"PUT /v1/source", *headers, body=b"\xff" * 100) == 400
+    assert status_of(connection, b"PUT /v1/source", *headers, body=compress(b" " * 1_000_000)) == 413
 
 
 @pytest.mark.parametrize("header", [b"Origin", b"Host", b"Expect", b"Authorization", b"X-Kingbus-User"])
