@@ -57,10 +57,11 @@ def _cluster_down(names: Names, matcher: str) -> str:
     Prometheus has reloaded, the sign of a deletion is an operator that is still active and no longer lists the cluster.
     """
     nodes = f"kingbus_build_info{{{matcher}}}"
-    firing = f'ALERTS{{{matcher},alertname="{_CLUSTER_DOWN}",alertstate="firing"}}'  # outlasts the six hours
+    # The alert keeps itself active after the six hours. Its own range bridges a restart of Prometheus.
+    active = f'ALERTS{{{matcher},alertname="{_CLUSTER_DOWN}"}}'
     listed = f'kingbus_operator_cluster_info{{cluster_namespace="{names.namespace}",cluster_name="{names.cluster}"}}'
     return (
-        f"max by (namespace, job) (last_over_time({nodes}[6h]) or {firing})\n"
+        f"max by (namespace, job) (last_over_time({nodes}[6h]) or last_over_time({active}[6h]))\n"
         f"unless on () {nodes}\n"
         f"unless on () (\n"
         f"  (last_over_time({listed}[15m]) unless on () {listed})\n"

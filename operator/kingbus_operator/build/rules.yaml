@@ -5,11 +5,16 @@
 groups:
   - name: kingbus
     rules:
+      # A target counts as a node if it has recently exported Kingbus's metrics, or has had KingbusNodeDown. So these two
+      # alerts last until the node is back or its target is removed, also across a restart of Prometheus.
       # The operator replaces this expression with one that also fires when the cluster has no targets left.
       - alert: KingbusClusterDown
         expr: |
           max by (namespace, job) (
-            up{job=~".*"} and on (namespace, job, instance) last_over_time(kingbus_build_info{job=~".*"}[6h])
+            up{job=~".*"} and on (namespace, job, instance) (
+              last_over_time(kingbus_build_info{job=~".*"}[6h])
+                or last_over_time(ALERTS{job=~".*", alertname="KingbusNodeDown"}[6h])
+            )
           ) == 0
         for: 1m
         labels: {severity: critical}
@@ -29,8 +34,10 @@ groups:
 
       - alert: KingbusNodeDown
         expr: |
-          (up{job=~".*"} == 0)
-            and on (namespace, job, instance) last_over_time(kingbus_build_info{job=~".*"}[6h])
+          (up{job=~".*"} == 0) and on (namespace, job, instance) (
+            last_over_time(kingbus_build_info{job=~".*"}[6h])
+              or last_over_time(ALERTS{job=~".*", alertname="KingbusNodeDown"}[6h])
+          )
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -32,6 +32,15 @@ def test_every_alert_has_a_firing_test() -> None:
     assert [name for rule in alerts() if f'alertname="{(name := rule["alert"])}"' not in expected] == []
 
 
+def test_every_alert_that_looks_back_is_tested_for_days_or_documented_to_end() -> None:
+    """Any other alert depends only on the present, and so lasts as long as its fault."""
+    tested = (MONITORING / "rules_days_test.yaml").read_text()
+    ending = re.findall(r"^\| \[(Kingbus\w+)\]", (ROOT / "docs/reference/alerts.md").read_text(), re.MULTILINE)
+    looking_back = [rule["alert"] for rule in alerts() if re.search(r"\[\d+[smhd]\]|offset", str(rule["expr"]))]
+    assert looking_back
+    assert [name for name in looking_back if f'alertname="{name}"' not in tested and name not in ending] == []
+
+
 @pytest.mark.long
 def test_rule_tests_fail_if_an_alert_never_fires(tmp_path: Path) -> None:
     for name in (*FILES, "rules_test.yaml"):
@@ -61,6 +70,6 @@ def test_every_alert_has_description_severity_and_runbook() -> None:
 def test_every_selector_can_be_narrowed_to_one_cluster() -> None:
     """The operator replaces job=~".*" with a cluster's labels. A selector without it would match all clusters."""
     for rule in alerts():
-        selectors = re.findall(r"(?:kingbus_\w+|\bup)(\{[^}]*\})?", str(rule["expr"]))
+        selectors = re.findall(r"(?:kingbus_\w+|\bup|ALERTS)(\{[^}]*\})?", str(rule["expr"]))
         assert selectors
         assert all('job=~".*"' in selector for selector in selectors), rule["alert"]

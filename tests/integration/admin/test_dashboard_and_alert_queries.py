@@ -248,7 +248,9 @@ def was_slow(watched: MonitoredCluster, alert: str) -> bool:
 
 
 def test_dashboard_variables_find_the_cluster(watched: MonitoredCluster) -> None:
-    assert watched.prometheus.label_values("job", "kingbus_build_info") == ["orders"]
+    query = dashboard()["templating"]["list"][-1]["query"]["query"]
+    selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", filled(query)).groups()
+    assert watched.prometheus.label_values(label, selector) == ["orders"]
 
 
 def test_dashboard_shows_correct_values(watched: MonitoredCluster) -> None:
@@ -326,7 +328,9 @@ def test_every_alert_has_panels_that_name_it_and_show_its_metrics() -> None:
 
 
 def test_no_panel_invents_a_value_for_a_missing_series() -> None:
-    assert [title for title, expression in panels() if re.search(r"\b(vector|absent\w*)\(", expression)] == []
+    """A panel that shows a series' name instead of its value needs a series to say that there is none."""
+    named = [one["title"] for one in dashboard()["panels"] if one.get("options", {}).get("textMode") == "name"]
+    assert [title for title, expression in panels() if re.search(r"\b(vector|absent\w*)\(", expression)] == named
 
 
 def test_dashboard_has_valid_ids_layout_and_descriptions() -> None:

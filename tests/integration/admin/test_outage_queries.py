@@ -21,6 +21,7 @@ from kingbus_operator.shell.metrics import Metrics
 NODE = 'kingbus_build_info{namespace="default", job="orders", instance="a"}'
 LISTED = 'kingbus_operator_cluster_info{job="op", instance="o", cluster_namespace="default", cluster_name="orders"}'
 ACTIVE = 'kingbus_operator_is_leader{job="op", instance="o"}'
+WAS_DOWN = 'ALERTS{namespace="default", job="orders", alertname="KingbusClusterDown", alertstate="pending"}'
 ENDS, STAYS = "1x9 stale", "1x500"  # by minutes
 SERVERS = [
     ServerHealth("db1:3306", "source", "up", takes_reads=True),
@@ -46,7 +47,8 @@ def check(directory, series, query, minute, expected, rules=()):
     [
         pytest.param({NODE: ENDS, LISTED: STAYS, ACTIVE: STAYS}, 11, True, id="all pods are pending"),
         pytest.param({NODE: ENDS, LISTED: ENDS, ACTIVE: ENDS}, 11, True, id="the operator is gone too"),
-        pytest.param({NODE: ENDS}, 480, True, id="for eight hours, and no operator is scraped"),
+        pytest.param({WAS_DOWN: ENDS}, 480, True, id="down for days, and Prometheus was restarted"),
+        pytest.param({NODE: ENDS}, 1500, True, id="for a day, and no operator is scraped"),
         pytest.param({NODE: ENDS, NODE.replace("default", "other"): STAYS}, 11, True, id="a namesake runs"),
         pytest.param({NODE: ENDS, LISTED: ENDS, ACTIVE: STAYS}, 11, False, id="deleted"),
         pytest.param({LISTED: STAYS, ACTIVE: STAYS}, 11, False, id="being created"),
@@ -92,6 +94,10 @@ def scraped(target='instance="10.0.0.1:8080"', **changes):
         ("Source server", scraped(servers=SERVERS), {'{server="db1:3306"}': 1}),
         ("Leader", scraped(), {'{name="10.0.0.1:8080"}': 1}),
         ("Leader", scraped('instance="10.0.0.1:8080", pod="orders-1"'), {'{name="orders-1"}': 1}),
+        ("Leader", scraped(role="follower"), {'{name="NONE"}': 0}),
+        ("Source", scraped(), {'{state="connected"}': 1}),
+        ("Source", scraped(role="follower"), {'{state="unknown"}': 0}),
+        ("Source server", {}, {'{server="failover off, or no leader"}': 0}),
         ("Verdict", scraped(role="follower"), {"{}": 0}),
         ("Verdict", scraped(role="follower") | scraped('instance="b"', quorum=False), {"{}": 1}),
         ("Verdict", scraped(quorum=False), {"{}": 2}),
@@ -99,7 +105,15 @@ def scraped(target='instance="10.0.0.1:8080"', **changes):
 )
 def test_panel_shows_what_status_says(tmp_path, title, series, expected):
     query = panels()[title]["targets"][0]["expr"].replace("$namespace", ".*").replace("$cluster", "orders")
-    check(tmp_path, series, f"max by (name, server) ({query})", 1, expected)
+    check(tmp_path, series, f"max by (name, server, state) ({query})", 1, expected)
+
+
+def test_dashboard_still_offers_a_cluster_that_is_down(tmp_path):
+    series = {WAS_DOWN: STAYS, 'ALERTS{namespace="other", job="web", alertname="WebDown"}': STAYS}
+    _, *variables = dashboard()["templating"]["list"]
+    for variable in variables:
+        selector = variable["query"]["query"].removeprefix("label_values(").rpartition(",")[0]
+        check(tmp_path, series, f"count by (job) ({selector.replace('$namespace', '.*')})", 1, {'{job="orders"}': 1})
 
 
 def test_only_a_listed_archive_reads_as_no_backup():
@@ -109,4 +123,8 @@ def test_only_a_listed_archive_reads_as_no_backup():
 
 
 def panels():
-    return {one["title"]: one for one in json.loads((ROOT / "deploy/monitoring/dashboard.json").read_text())["panels"]}
+    return {one["title"]: one for one in dashboard()["panels"] if one["type"] != "row"}
+
+
+def dashboard():
+    return json.loads((ROOT / "deploy/monitoring/dashboard.json").read_text())
