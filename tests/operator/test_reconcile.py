@@ -199,7 +199,7 @@ def test_recreated_cluster_does_not_reuse_orphaned_secrets(namespace: Namespace)
     async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(3)
-            names = ("orders-admin", "orders-ca", "orders-tls")
+            names = ("orders-admin", "orders-ca", "orders-tls", "orders-read-token")
             known = {name: secret_values(await it.get("Secret", name)) for name in names}
             previous = await it.get("BinlogCluster", "orders")
             await it.admin.delete("BinlogCluster", namespace.name, "orders", str(dig(previous, "metadata", "uid")))

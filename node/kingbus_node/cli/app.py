@@ -138,8 +138,10 @@ def node(path: Path) -> None:
     _require_linux("node")
     with needs_node_extra(), loading_modules():
         from kingbus_node.jobs.cluster_files.host_copy import follow_shared_files
+        from kingbus_node.kube.read_token import use_mounted_read_token
         from kingbus_node.node import run
     follow_shared_files(path, lambda text: click.echo(text, err=True))
+    use_mounted_read_token(path)
     sys.exit(run(path))
 
 

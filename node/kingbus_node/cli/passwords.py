@@ -1,4 +1,4 @@
-"""``kingbus passwords``: changes passwords and the token."""
+"""``kingbus passwords``: changes passwords and tokens."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ _dry_run_option = click.option("--dry-run", is_flag=True, help="Print the steps 
 
 @click.group()
 def passwords() -> None:
-    """Change passwords and the admin token while they are in use."""
+    """Change passwords and tokens while they are in use."""
 
 
 @passwords.command()
 @_names_argument
 @click.option(
-    "--all", "everything", is_flag=True, help="Change every password that Kingbus manages, and the admin API token."
+    "--all", "everything", is_flag=True, help="Change every password that Kingbus manages, and the API's tokens."
 )
 @click.option(
     "--password-file",
@@ -83,11 +83,12 @@ def rotate(
     force: bool,
     form: Format,
 ) -> None:
-    """Change passwords or the admin API token, with no restart and no failed login.
+    """Change passwords or the admin API's tokens, with no restart and no failed login.
 
     NAME is Kingbus's account on the source (kingbus, kingbus_admin, or a --query-as account), a user with which
-    replicas log in to Kingbus (such as repl), or the word `token`. If a user and an account have the same name, both
-    are changed, unless you write user:NAME or account:NAME.
+    replicas log in to Kingbus (such as repl), `token` for the admin token, or `read-token` for the read-only token.
+    Naming `read-token` creates it if the cluster has none. If a user and an account have the same name, both are
+    changed, unless you write user:NAME or account:NAME.
 
     The servers and nodes first accept both passwords, and then the clients get the new one. The command cannot
     reconfigure some clients, such as CDC tools. If one of them may need a user's old password, it stays valid until you
@@ -113,12 +114,14 @@ def rotate(
             }
             for one in rotated
         ]
-        changed = (
-            f"Changed {one.description}. It is in {' and '.join(place.name for place in one.places)}."
-            for one in rotated
-        )
+        changed = map(_describe_changed, rotated)
         lines = [*(() if job.dry_run else changed), *_describe_kept(rotated)]
         print_outcome({"secrets": secrets}, lines, form, dry_run=job.dry_run)
+
+
+def _describe_changed(secret: RotatedSecret) -> str:
+    verb = "Created" if secret.is_new else "Changed"
+    return f"{verb} {secret.description}. It is in {' and '.join(place.name for place in secret.places)}."
 
 
 def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:

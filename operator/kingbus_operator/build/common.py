@@ -7,6 +7,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from kingbus_node.util.read_token import read_token_secret
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
 
@@ -93,6 +94,8 @@ class Inputs:
     operator_namespace: str = OPERATOR_NAMESPACE
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap
     read_name_taken: bool = False  # whether another application has a Service or EndpointSlice ``<name>-read``
+    read_token: str = field(default="", repr=False)  # an empty one grants nothing
+    read_token_name_taken: bool = False  # whether another application has a Secret ``<name>-read-token``
 
     @property
     def names(self) -> Names:
@@ -162,6 +165,10 @@ class Names:
     @property
     def admin_secret(self) -> str:
         return f"{self.cluster}-admin"
+
+    @property
+    def read_token_secret(self) -> str:
+        return read_token_secret(self.cluster)
 
     def pod(self, ordinal: int) -> str:
         return f"{self.cluster}-{ordinal}"

@@ -10,7 +10,7 @@ from kingbus_operator.build.configmap import configmap
 from kingbus_operator.build.networkpolicy import network_policy
 from kingbus_operator.build.pdb import pod_disruption_budget
 from kingbus_operator.build.rbac import role, role_binding, service_account
-from kingbus_operator.build.secrets import admin_secret, ca_secret, tls_secret
+from kingbus_operator.build.secrets import admin_secret, ca_secret, read_token_secret, tls_secret
 from kingbus_operator.build.services import leader_service, nodes_service, replicas_service, routed_services
 from kingbus_operator.build.statefulset import statefulset
 
@@ -24,6 +24,7 @@ def objects(inputs: Inputs) -> list[Json]:
         ca_secret(inputs),
         tls_secret(inputs),
         admin_secret(inputs),
+        *read_token_secret(inputs),
         nodes_service(inputs),
         leader_service(inputs),
         replicas_service(inputs),

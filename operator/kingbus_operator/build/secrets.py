@@ -1,10 +1,11 @@
-"""The Secrets that the operator creates: the CA, the pods' certificate and the admin token."""
+"""The Secrets that the operator creates: the CA, the pods' certificate and the admin API's tokens."""
 
 from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
 
+from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Inputs, manifest
 from kingbus_operator.build.configmap import USERS, users_file
@@ -21,11 +22,18 @@ def tls_secret(inputs: Inputs) -> Json:
 
 
 def admin_secret(inputs: Inputs) -> Json:
-    """Build ``<name>-admin``, with the admin API's bearer token and the users file."""
+    """Build ``<name>-admin``, with the admin API's two tokens and the users file."""
     # Include the users file even if it is empty: pods from an earlier template may need it to start.
-    return _secret(
-        inputs, inputs.names.admin_secret, "Opaque", {"token": inputs.admin_token, USERS: users_file(inputs)}
-    )
+    values = {"token": inputs.admin_token, READ_TOKEN: inputs.read_token, USERS: users_file(inputs)}
+    return _secret(inputs, inputs.names.admin_secret, "Opaque", values)
+
+
+def read_token_secret(inputs: Inputs) -> list[Json]:
+    """Build ``<name>-read-token``, a copy for people who may only look. RBAC cannot grant single keys of a Secret."""
+    if inputs.read_token_name_taken:
+        return []
+    values = {"token": inputs.read_token, "ca.crt": inputs.certificates.tls_secret.get("ca.crt", "")}
+    return [_secret(inputs, inputs.names.read_token_secret, "Opaque", values)]
 
 
 def _secret(inputs: Inputs, name: str, kind: str, values: Mapping[str, str]) -> Json:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api.types import FromArchive, Json
 
 
@@ -17,6 +18,8 @@ class Apply:
     @property
     def is_independent(self) -> bool:
         """Return whether the rest of a plan may run if this fails. A load balancer quota must not block the pods."""
+        if self.kind == "Secret":
+            return self.name.endswith(READ_TOKEN)  # no pod mounts it
         return self.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule", "CronJob")
 
     @property

@@ -289,6 +289,7 @@ class Desired:
     now: datetime | None = None
     certificate_expiry: str | None = None  # RFC 3339
     update_limit_reached: bool = False  # whether the limit on concurrent updates is taken up by other clusters
+    read_token: str = field(default="", repr=False)
 
 
 def dig(body: object, *path: str | int) -> object:

@@ -162,6 +162,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     actions += reload_actions(reloading, statefulset, configmap, desired.now)
     problems += reload_problems(reloading)
     problems += read_name_problems(inputs)
+    problems += _read_token_problems(inputs)
     if unlisted is None:
         source_changes = [*_update_source(desired, observed, view, inputs, statefulset)]
     else:
@@ -276,7 +277,24 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         operator_namespace=desired.operator_namespace,
         cluster_id=own_cluster(observed),
         read_name_taken=_is_read_name_taken(desired, observed),
+        read_token=desired.read_token,
+        read_token_name_taken=_is_read_token_name_taken(desired, observed),
     )
+
+
+def _is_read_token_name_taken(desired: Desired, observed: Observed) -> bool:
+    """Return whether ``<name>-read-token`` has another owner. No pod needs it, so that blocks nothing else."""
+    name = Names(desired.cluster.name, desired.cluster.namespace).read_token_secret
+    return not may_write(desired, observed.objects.get(("Secret", name)))
+
+
+def _read_token_problems(inputs: Inputs) -> Iterator[Problem]:
+    if inputs.read_token_name_taken:
+        text = (
+            f"Secret {inputs.names.read_token_secret} belongs to another application, so the operator cannot put the "
+            "read-only token there: rename that Secret"
+        )
+        yield Problem("NameTaken", text)
 
 
 def _is_read_name_taken(desired: Desired, observed: Observed) -> bool:

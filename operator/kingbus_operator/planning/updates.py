@@ -10,6 +10,7 @@ each release must write configuration that the previous release's nodes can read
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from datetime import datetime, time, timedelta
 
@@ -45,9 +46,8 @@ def delay_reason(desired: Desired, observed: Observed) -> str | None:
         why = "for other clusters to finish updating"
     else:
         return None
-    command = (
-        f"kubectl annotate --overwrite {PLURAL} {cluster.name} -n {cluster.namespace} {APPROVED_ANNOTATION}={release}"
-    )
+    approval = shlex.quote(f"{APPROVED_ANNOTATION}={release}")
+    command = f"kubectl annotate --overwrite {PLURAL} {cluster.name} -n {cluster.namespace} {approval}"
     return f"the update to {release} is waiting {why}; to start it now, run `{command}`"
 
 

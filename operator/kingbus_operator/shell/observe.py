@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import AccountRef, Cluster, Json, SecretRef, TlsMode
@@ -76,6 +77,7 @@ class Observation:
     certificates: Certificates | None
     token: str | None = field(repr=False)
     targets: Mapping[str, Target]  # Admin APIs by pod
+    read_token: str | None = field(repr=False)
 
 
 async def observe(
@@ -98,7 +100,8 @@ async def observe(
     }
     ca, tls = secret_values(own_secrets.get(names.ca_secret)), secret_values(own_secrets.get(names.tls_secret))
     certificates = Certificates(ca, tls) if ca or tls else None
-    token = secret_values(own_secrets.get(names.admin_secret)).get("token")
+    admin = secret_values(own_secrets.get(names.admin_secret))
+    token = admin.get("token")
     targets = {}
     if certificates is not None and token and "ca.crt" in tls:
         for body in bodies:
@@ -115,7 +118,7 @@ async def observe(
     query_problems = _query_as_problems(cluster, named)
     views = sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal)
     access, passwords = cluster.spec.access, _passwords(cluster, named)
-    users_file = secret_values(own_secrets.get(names.admin_secret)).get(USERS, "")
+    users_file = admin.get(USERS, "")
     supported = filters_supported(cluster.spec, views, users_file)
     mounted = all(USERS in _projected_paths(body) for body in bodies)
     lost = lost_filters(cluster, passwords)
@@ -149,7 +152,7 @@ async def observe(
         # Pods in other namespaces are left out: the cluster's owner may have no right to see them.
         server_pods=await server_pods(api, [one for one in services if one.namespace == cluster.namespace]),
     )
-    return Observation(observed, certificates, token, targets)
+    return Observation(observed, certificates, token, targets, admin.get(READ_TOKEN))
 
 
 def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
@@ -158,7 +161,7 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
         yield kind, names.cluster
     for name in (names.cluster, names.nodes, names.replicas):
         yield "Service", name
-    for name in (names.ca_secret, names.tls_secret, names.admin_secret):
+    for name in (names.ca_secret, names.tls_secret, names.admin_secret, names.read_token_secret):
         yield "Secret", name
     yield "ConfigMap", names.config
     yield "CronJob", names.backup

@@ -187,6 +187,7 @@ class Reconciler:
             image=self._settings.image,
             certificates=certificates,
             admin_token=observation.token or secrets.token_urlsafe(32),
+            read_token=observation.read_token or secrets.token_urlsafe(32),
             new_cluster_id=str(uuid.uuid4()),
             cluster_domain=self._settings.cluster_domain,
             listen_host=self._settings.listen_host,

@@ -186,7 +186,7 @@ def deployed(module_pool: Pool, module_directory) -> Iterator[Deployed]:
         },
     }
     own = certificates(None, datetime.now(UTC))
-    made = objects(Inputs(Cluster.parse(body), "kingbus", 3, own, TOKEN, source_key=True))
+    made = objects(Inputs(Cluster.parse(body), "kingbus", 3, own, TOKEN, source_key=True, read_token="reads-only"))
     mysql, raft, admin = ({pod: ReservedPort() for pod in PODS} for _ in range(3))
     deployed = Deployed(directory, own, source, mysql, raft, admin, made, {})
     text = str(mapping(find(made, "ConfigMap", "orders-config")["data"])["kingbus.yaml"])
@@ -247,6 +247,15 @@ def test_all_nodes_belong_to_the_bootstrapped_cluster(deployed: Deployed) -> Non
         deployed.call(lambda nodes, target: nodes.init(target, CLUSTER, "4711", 3), PODS[0])
     with pytest.raises(NodeError, match="already belongs to a running cluster"):
         deployed.call(lambda nodes, target: nodes.init(target, "another", views[0].incarnation, 3), PODS[0])
+
+
+def test_node_finds_the_read_token_that_no_setting_names(deployed: Deployed) -> None:
+    """An earlier image would refuse the setting, and a change of the pod would restart it."""
+    assert not any("read_token" in str(one).lower() for one in deployed.objects)
+    token = _data(find(deployed.objects, "Secret", "orders-read-token"))["token"]
+    assert deployed.call(lambda nodes, target: nodes.poll(target), PODS[0], token).cluster == CLUSTER
+    with pytest.raises(NodeError, match="read-only"):
+        deployed.call(lambda nodes, target: nodes.remove_member(target, "nobody"), PODS[0], token)
 
 
 def test_manual_init_in_pod_is_refused(deployed: Deployed) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import shlex
 import struct
@@ -30,9 +31,10 @@ from kingbus_node.util.rotating import companions
 from kingbus_node.wire.commands import Command
 
 PAGE = "docs/tasks/change-a-password.md"
+ON_CALL = "docs/tasks/give-read-only-access.md"
 ACCOUNTS = {"kingbus": "source.password", "kingbus_admin": "admin.password", "reader": "reader.password"}
 USERS = {"repl": "repl.password", "cdc": "cdc.password"}
-FILES = (*ACCOUNTS.values(), *USERS.values(), "token")
+FILES = (*ACCOUNTS.values(), *USERS.values(), "token", "read-token")
 CDC = "- {user: cdc, password_file: cdc.password, query_as: {user: reader, password_file: reader.password}}\n"
 KILLED_AT = """
 import os, sys
@@ -101,6 +103,7 @@ class Site:
                 "write": lambda: self.source.sql("INSERT INTO shop.t VALUES ()"),
                 # Followers prove the token to the leader.
                 "token": lambda: [self.admin(one, self.directory / "token").source() for one in self.nodes],
+                "read-token": lambda: self.admin(self.nodes[0], self.directory / "read-token").status(local=True),
                 **{user: partial(query, user, file, self.nodes) for user, file in USERS.items()},
                 **{user: partial(query, user, ACCOUNTS[user], servers) for user in ("kingbus", "kingbus_admin")},
             }
@@ -137,8 +140,8 @@ class Site:
         for address, user, file in logins:
             assert [accepts(address, user, secrets[file]) for secrets in (old, new)] == [False, True], (address, user)
         assert len(self.denied()) >= len(self.servers) + len(self.nodes)  # so the logs do show refusals
-        (stale := self.shell.directory / "old.token").write_bytes(old["token"])
-        for node in self.nodes:
+        for name, node in itertools.product(("token", "read-token"), self.nodes):
+            (stale := self.shell.directory / "old.token").write_bytes(old[name])
             with pytest.raises(RefusedError):
                 self.admin(node, stale).source()
         assert not [*self.shell.directory.rglob("*.rotating-*"), *self.directory.glob("rotation.json")]
@@ -174,10 +177,30 @@ def test_passwords_change_without_a_failed_login(shell: Shell, pool):
         reader.follow(PAGE, "## Run it", 1)
         reader.watch(PAGE, "## Check the result", until="^Healthy")
 
+    reader.preamble += "export KINGBUS_USER=dba@workstation\n"
     reader.type("kingbus source promote db2:3306")  # the leader logs in with all three new passwords
     site.source, site.candidate = site.candidate, site.source
     site.source.sql("INSERT INTO shop.t VALUES ()")
     site.check_changed(old)
+    follow_on_call_page(site)
+
+
+def follow_on_call_page(site: Site) -> None:
+    """Begin without a read-only token, like a cluster that an earlier release has set up."""
+    reader = site.reader
+    reader.type("sed -i /read_token_file/d cluster/kingbus.yaml\nkingbus config apply\nrm cluster/read-token")
+    assert "Restart" not in reader.follow(ON_CALL, "## 1. Get the token")
+    assert "has the admin token" in site.refusal("kingbus passwords rotate read-token --password-file cluster/token")
+    reader.follow(ON_CALL, "## 2. Hand it out")
+    reader.watch(ON_CALL, "## Check the result", until="^Healthy")
+    reader.follow(ON_CALL, "## Check the result", 1, status=1)
+
+    reader.type("kingbus binlogs purge --before 2020-01-01 --yes")
+    logs = shlex.join(map(str, site.node_logs()))
+    reader.preamble += f"export KINGBUS_ADMIN_TOKEN_FILE=on-call/read-token\njournalctl() {{ cat {logs}; }}\n"
+    heading = "## Find out who purged or promoted"
+    reader.watch(ON_CALL, heading, 0, until="dba@workstation")
+    reader.watch(ON_CALL, heading, 1, until="purge.*dba@workstation")
 
 
 @pytest.mark.timeout(900)

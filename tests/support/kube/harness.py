@@ -30,6 +30,7 @@ OWNED_OBJECTS = [
     ("Secret", "orders-ca"),
     ("Secret", "orders-tls"),
     ("Secret", "orders-admin"),
+    ("Secret", "orders-read-token"),
     ("ConfigMap", "orders-config"),
 ]
 HEALTHY_PDB: Json = {"currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3, "observedGeneration": 1}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import select
@@ -30,7 +31,8 @@ cd $(dirname $0)
 echo "$*" >> calls
 case "$*" in
     *can-i*) test ! -e forbidden ;;
-    *whoami*) exit 1 ;;
+    *whoami*) test -e user && cat user ;;
+    *"get secret orders-read-token"*) cat secret ;;
     *"get job"*) ;;
     *subdomain*) echo mysql ;;
     *port-forward*pod/mysql*) exit 1 ;;
@@ -105,7 +107,7 @@ def test_command_uses_the_only_cluster_and_passes_kubectl_options(kubectl: Kubec
     get, *others = kubectl.calls()
     assert get == "--namespace=shop --context=home get binlogclusters -o json"
     assert all(call.startswith("--namespace=shop --context=home ") for call in others)
-    assert all(" statefulset/orders " in call for call in others)
+    assert all(" statefulset/orders " in call for call in others if "whoami" not in call)
 
 
 def test_pod_option_selects_a_named_pod_or_the_leader(kubectl: Kubectl) -> None:
@@ -149,6 +151,25 @@ def test_health_is_taken_from_the_resource_if_no_pod_is_reachable(kubectl: Kubec
     done = kubectl.run("status")
     assert (done.returncode, done.stdout) == (1, "")
     assert "\nDegraded: no room\n`kubectl describe blc,pod`" in done.stderr
+
+
+def test_nodes_are_told_the_kubernetes_user(kubectl: Kubectl, caplog, monkeypatch) -> None:
+    monkeypatch.delenv("KINGBUS_USER", raising=False)
+    caplog.set_level("INFO", "kingbus.audit")
+    (kubectl.directory / "user").write_text(json.dumps({"status": {"userInfo": {"username": "oidc:dba"}}}))
+    assert kubectl.run("leader", "transfer").returncode == 0
+    assert [record.user for record in caplog.records if record.name == "kingbus.audit"] == ["oidc:dba"]
+
+
+@pytest.mark.parametrize("options", [(), ("--pod", "orders-1")])
+def test_user_who_may_not_exec_gets_the_token_from_the_secret(kubectl: Kubectl, options) -> None:
+    files = {"token": "token", "ca.crt": "localhost/ca.crt"}
+    data = {key: base64.b64encode((kubectl.directory / file).read_bytes()).decode() for key, file in files.items()}
+    (kubectl.directory / "secret").write_text(json.dumps({"data": data}))
+    (kubectl.directory / "forbidden").touch()
+    (kubectl.directory / "localhost/ca.crt").unlink()  # makes `kubectl exec` fail
+    done = kubectl.run("status", *options)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_source_switch_updates_the_spec(kubectl: Kubectl) -> None:

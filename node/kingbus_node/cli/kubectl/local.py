@@ -9,18 +9,15 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import click
 
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.cluster import fail, print_error
+from kingbus_node.cli.kubectl.credentials import name_for_audit, read_credentials
 from kingbus_node.cli.kubectl.port_forward import AdminForward, ServerRoutes
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
-
-_CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
-"""A shell command that prints the admin token and the CA certificate in a pod."""
 
 
 def run_kingbus(words: Sequence[str]) -> int:
@@ -50,7 +47,7 @@ def run_on_pod(kubectl: Kubectl, pod: str, words: Sequence[str], health: str, ed
 
     `edited`: the BinlogCluster that the command changes in the place of a cluster's directory.
     """
-    credentials = kubectl.command("exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS)
+    os.environ["KINGBUS_USER"] = name_for_audit(kubectl)
     with contextlib.closing(AdminForward(kubectl, pod)) as forward, tempfile.NamedTemporaryFile("w") as ca_file:
         if edited is not None:
             from kingbus_node.cli.job import LOCATION
@@ -58,18 +55,25 @@ def run_on_pod(kubectl: Kubectl, pod: str, words: Sequence[str], health: str, ed
 
             LOCATION.set(functools.partial(BinlogCluster, rollout=SpecRollout(kubectl, edited, forward.renew)))
         try:
-            result = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
-            if result.returncode:  # kubectl has printed the error
-                if health:
-                    print_error(f"{health}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
-                return result.returncode
-            token, begin, certificates = result.stdout.partition("-----BEGIN")
-            ca_file.write(begin + certificates)
+            credentials = read_credentials(kubectl, pod)
+        except subprocess.CalledProcessError as error:
+            sys.stderr.write(error.stderr)
+            _print_health(health)
+            return error.returncode
+        try:
+            ca_file.write(credentials.ca)
             ca_file.flush()
             os.environ["KINGBUS_ADMIN"] = f"https://localhost:{forward.port()}"
             os.environ["KINGBUS_ADMIN_CA_FILE"] = ca_file.name
-            os.environ["KINGBUS_ADMIN_TOKEN"] = token.strip()
+            os.environ["KINGBUS_ADMIN_TOKEN"] = credentials.token
             os.environ.pop("KINGBUS_ADMIN_TOKEN_FILE", None)
             return run_kingbus(words)
         except ConnectionError as error:
-            sys.exit(str(error))
+            print_error(str(error))
+            _print_health(health)
+            return 1
+
+
+def _print_health(health: str) -> None:
+    if health:
+        print_error(f"{health}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")

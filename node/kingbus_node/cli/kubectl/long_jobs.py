@@ -21,6 +21,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, Command, parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.commands import Needs
+from kingbus_node.cli.kubectl.credentials import kubernetes_user, name_for_audit
 from kingbus_node.cli.kubectl.job_runner import CannotStartError, Ending, JobRunner, check_permissions
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
 from kingbus_node.cli.kubectl.port_forward import find_target
@@ -40,7 +41,8 @@ def run_in_pod(kubectl: Kubectl, pod: str, words: Sequence[str]) -> int | None:
     except CannotStartError as error:
         say_local(error)
         return None
-    program = "env", f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", "kingbus"
+    variables = f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", f"KINGBUS_USER={name_for_audit(kubectl)}"
+    program = "env", *variables, "kingbus"
     command = kubectl.command("exec", pod, f"--container={CONTAINER}", "--", *program, *words, f"--config={CONFIG}")
     if words[1] == "fetch" and sys.stdout.isatty():
         raise click.UsageError("a backup does not belong on a terminal: redirect the output")
@@ -134,6 +136,7 @@ class LongJobs:
         job = self._build(runner.name, command, needs, program, words, secret if files else None)
         (container,) = job["spec"]["template"]["spec"]["containers"]
         container["env"].append({"name": PLUGIN_OPTIONS_VARIABLE, "value": plugin_options()})
+        container["env"].append({"name": "KINGBUS_USER", "value": name_for_audit(self._kubectl)})
         _require_answer(command)
         runner.start(job, secret, files)
 
@@ -216,10 +219,7 @@ class LongJobs:
 
     @functools.cached_property
     def _user(self) -> str:
-        try:
-            return str(self._kubectl.document("auth", "whoami")["status"]["userInfo"]["username"])
-        except KubectlError:  # before Kubernetes 1.28
-            return ""
+        return kubernetes_user(self._kubectl)
 
     @functools.cached_property
     def _statefulset(self) -> Json:

@@ -34,7 +34,7 @@ from kingbus_node.serve.sql.privileges import ALL
 from kingbus_node.util import pem
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.text_files import password_hint
-from kingbus_node.util.tokens import TokenError, TokenFile
+from kingbus_node.util.tokens import TokenError, TokenFile, read_only_tokens
 
 
 @dataclass(slots=True)
@@ -118,8 +118,14 @@ def check_files(config: Config) -> Findings:
     _check_archive(config.archive, findings)
     if config.admin.token_file is not None:
         with findings.checking(TokenError):
-            TokenFile(config.admin.token_file).read()
+            _check_tokens(config.admin.token_file, config.admin.read_token_file)
     return findings
+
+
+def _check_tokens(admin_file: Path, read_file: Path | None) -> None:
+    token = TokenFile(admin_file).read()
+    if read_file is not None and token in read_only_tokens(read_file):
+        raise TokenError(f"admin.read_token_file {read_file} has the admin token: expected a token of its own")
 
 
 def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> None:

@@ -225,6 +225,13 @@ class ClusterFiles:
         """Return why the place where a file is kept forbids a change; '' if it does not."""
         return ""
 
+    def find_read_token(self) -> Path | None:
+        """Return the file with the read-only token, or None if the cluster has none and a command may add one."""
+        path = self.config.admin.read_token_file
+        if path is not None and self.owns(path) and not (self.read(path) or b"").strip():
+            return None
+        return path
+
     def recall(self, name: str) -> bytes | None:
         """Return what a job has stored with `remember`, or None."""
         return path.read_bytes() if (path := self.directory / name).exists() else None

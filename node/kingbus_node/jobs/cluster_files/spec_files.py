@@ -11,9 +11,11 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document, Place, write_private
 from kingbus_node.jobs.cluster_files.kubernetes import TOKEN, USERS_DIRECTORY
+from kingbus_node.jobs.cluster_files.spec_read_token import SpecReadToken
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, revision_of
 from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
 from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.system import is_linux
 from kingbus_node.util.text_files import decode_text
@@ -42,6 +44,8 @@ class SpecFiles(ClusterFiles):
         self._users: Final = kubernetes.users_secret(cluster)
         self._has_own_list: Final = USERS in secrets.values(self._users)  # it overrides the spec's users
         self._descriptors: list[int] = []
+        self.read_token: SpecReadToken | None = None
+        """Read only for a job that asks for it, because that needs further permissions."""
         self.is_tracked = False
         """Whether the job keeps track of a change of users or passwords, which an earlier run may have stored."""
         (directory / USERS_DIRECTORY).mkdir()
@@ -74,6 +78,13 @@ class SpecFiles(ClusterFiles):
         file = self.shown(path)
         self._write({} if content is None else {file: content}, [file] if content is None else ())
 
+    def find_read_token(self) -> Path:
+        if self.read_token is None:
+            self.read_token = SpecReadToken(self.cluster, self._secrets)
+            for name, content in self.read_token.values.items():
+                self._put(self.directory / name, content)
+        return self.directory / READ_TOKEN
+
     # A job's progress
 
     def recall(self, name: str) -> bytes | None:
@@ -88,8 +99,7 @@ class SpecFiles(ClusterFiles):
 
     def _progress(self) -> dict[str, bytes]:
         name = f"{self._name}-progress"
-        owners = self._secrets.get(name).get("metadata", {}).get("ownerReferences", ())
-        if self._secrets.get(name) and self.cluster["metadata"]["uid"] not in [owner["uid"] for owner in owners]:
+        if self._secrets.get(name) and not self._secrets.belongs_to(name, self.cluster):
             raise OperationError(
                 f"Secret {name} is not this cluster's, but this command must create a Secret with that name. Rename "
                 "the existing one"
@@ -104,6 +114,8 @@ class SpecFiles(ClusterFiles):
     def key_of(self, path: Path) -> SecretKey | None:
         """Return where a file is kept once the spec has the changes, if that is in a Secret."""
         directory, name = os.path.split(whole := self._name_of(path))
+        if whole == READ_TOKEN and self.read_token is not None:
+            return self.read_token.place
         if directory != USERS_DIRECTORY or (name == USERS and not self._has_own_list):
             return self._keys.get(whole)
         return SecretKey(self._users, self._renames().get(name, name))
@@ -120,6 +132,8 @@ class SpecFiles(ClusterFiles):
 
     def obstacle(self, path: Path) -> str:
         name = self._name_of(path)
+        if name == READ_TOKEN and self.read_token is not None:
+            return self.read_token.obstacle
         if name == TOKEN:
             return (
                 f"the operator keeps it in Secret {self._name}-admin, which other pods may mount, and this command "
@@ -187,3 +201,5 @@ class SpecFiles(ClusterFiles):
                 values.pop(key, None)
         for secret, values in wanted.items():
             self._secrets.store(secret, values)
+        if self.read_token is not None:
+            self.read_token.store(self.directory)

@@ -17,18 +17,19 @@ from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.kubernetes import USERS_DIRECTORY, users_secret
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
+from kingbus_node.util.read_token import READ_TOKEN
 
 _LIST: Final = f"{USERS_DIRECTORY}/{USERS}"
 _REPORT: Final = f"""
-import hashlib, json, os, pathlib
+import hashlib, json, os, pathlib, sys
 os.chdir("/etc/kingbus")
-patterns = "source/password", "source-admin/password", "users/*", "users/.query-as/*"
+patterns = "source/password", "source-admin/password", "users/*", "users/.query-as/*", *sys.argv[1:]
 paths = [path for pattern in patterns for path in pathlib.Path().glob(pattern)]
 files = {{str(path): path.read_bytes() for path in paths if path.is_file()}}
 digests = {{name: hashlib.sha256(content).hexdigest() for name, content in files.items()}}
 print(json.dumps([digests, files.get("{_LIST}", b"").decode(errors="replace")]))
 """
-"""Prints the digests of a pod's password files, and its list of users."""
+"""Prints the digests of a pod's password files, and its list of users. Its arguments are further patterns."""
 
 
 class MountedFiles:
@@ -46,6 +47,10 @@ class MountedFiles:
             if reference["name"] != access["usersSecretRef"]["name"]:
                 value = secrets.values(reference["name"]).get(reference.get("key", "password"))
                 contents[f"{USERS_DIRECTORY}/.query-as/{user['name']}"] = value
+        self._read_token = None
+        if files.read_token is not None and not files.read_token.obstacle:
+            self._read_token = files.read_token
+            contents |= {f"admin/{name}": value for name, value in files.read_token.values.items()}
         self._digests = {name: _digest(content) for name, content in contents.items() if content is not None}
         self._has_list = bool(access.get("users")) and USERS not in passwords
         self._keys = files.password_keys()
@@ -62,11 +67,14 @@ class MountedFiles:
                 self._kubectl.run("annotate", "pods", *late, "--overwrite", f"kingbus.io/refreshed={time.time():.3f}")
         except OperationError:
             self._observer.note_once("This can take a minute. With permission to patch pods, it takes seconds.")
-        return not late
+        if late:
+            return False
+        return self._read_token is None or self._read_token.is_copied(Secrets(self._kubectl))
 
     def _has(self, pod: str, wanted: Mapping[str, str], *, is_ready: bool) -> bool:
+        patterns = [] if self._read_token is None else [f"admin/*{READ_TOKEN}*"]
         try:
-            output = self._kubectl.run("exec", pod, "--container=kingbus", "--", "python", "-ISc", _REPORT)
+            output = self._kubectl.run("exec", pod, "--container=kingbus", "--", "python", "-ISc", _REPORT, *patterns)
         except OperationError:
             return not is_ready  # its node is not running, and will read new files
         digests, listed = json.loads(output)

@@ -26,7 +26,7 @@ class SecretKey(NamedTuple):
     def command(self, namespace: str) -> str:
         """Return a shell command that prints the value."""
         template = shlex.quote(f"{{{{index .data {json.dumps(self.key)} | base64decode}}}}")
-        return f"kubectl get secret {self.secret} -n {namespace} -o go-template={template}"
+        return f"kubectl get secret {shlex.quote(self.secret)} -n {shlex.quote(namespace)} -o go-template={template}"
 
 
 class Secrets:
@@ -47,6 +47,10 @@ class Secrets:
     def values(self, name: str) -> dict[str, bytes]:
         return {key: base64.b64decode(value) for key, value in self.get(name).get("data", {}).items()}
 
+    def belongs_to(self, name: str, owner: Document) -> bool:
+        references = self.get(name).get("metadata", {}).get("ownerReferences", ())
+        return any(reference["uid"] == owner["metadata"]["uid"] for reference in references)
+
     def obstacle(self, name: str) -> str:
         """Return why a command must not change a Secret; '' if it may."""
         secret = self.get(name)
@@ -62,6 +66,15 @@ class Secrets:
                 raise OperationError(obstacle)
             self.changed.update([name] if self.get(name) else ())
             self._put(name, values, {"labels": {REVISION: str(revision_of(self.get(name)) + 1)}})
+
+    def store_keys(self, name: str, values: Mapping[str, bytes | None]) -> None:
+        """Change some keys of a Secret that the operator also writes. None deletes a key.
+
+        It gets no `REVISION`, with which the admission policy would refuse the operator's changes.
+        """
+        data = {key: None if one is None else base64.b64encode(one).decode() for key, one in values.items()}
+        self._kubectl.run("patch", "secret", name, "--type=merge", "--patch-file=/dev/stdin", body={"data": data})
+        self.known.pop(name, None)
 
     def store_owned(self, name: str, values: Mapping[str, bytes], owner: Document) -> None:
         """Keep values in a Secret that exists only while it has any, and no longer than its `owner`."""

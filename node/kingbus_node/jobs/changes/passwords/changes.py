@@ -9,16 +9,28 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.changes.given_password import read_given_password
-from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
+from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
+from kingbus_node.jobs.changes.passwords.inventory import (
+    ADMIN_TOKEN_OWNER,
+    READ_TOKEN_OWNER,
+    OwnerKind,
+    Secret,
+    find_secrets,
+    select_secrets,
+    shortest_name,
+)
 from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest, Rotation
-from kingbus_node.jobs.cluster_files.files import Place
+from kingbus_node.jobs.cluster_files.files import ClusterFiles, Place
 from kingbus_node.jobs.context import JobContext
+
+_READ_TOKEN_NAMES: Final = frozenset((READ_TOKEN_OWNER.name, str(READ_TOKEN_OWNER)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +40,7 @@ class RotatedSecret:
     places: Sequence[Place]
     is_old_valid: bool
     old_readers: Sequence[Replica]  # those that may still use the old value
+    is_new: bool = False  # the cluster had none before
 
 
 def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence[RotatedSecret]:
@@ -35,12 +48,16 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
     with _changing(context, request) as (rotation, nodes):
         files, names = nodes.files, request.names
         secrets = find_secrets(files)
+        if _READ_TOKEN_NAMES.intersection(names) and files.find_read_token() is None:
+            return [_add_read_token(context, request, nodes)]
         wanted = select_secrets(secrets, names) if names else [one for one in secrets if not one.obstacle]
         for secret in (one for one in secrets if one.obstacle and not names):
             context.observer.note(f"Warning: {secret} is left as it is, because {secret.obstacle}.")
-        if files.config.source.failover.mode != "off" and any(one.names(OwnerKind.ADMIN) for one in wanted):
+        if files.config.source.failover.mode != "off" and any(ADMIN_TOKEN_OWNER in one.owners for one in wanted):
             nodes.warn_of_checks_with_token()
         given = None if request.password_file is None else _read_given(request.password_file, wanted)
+        if given is not None and wanted[0].names(OwnerKind.ADMIN):
+            _refuse_other_token(files, given, wanted)
         kept = rotation.rotate(wanted, given)
         return [
             RotatedSecret(
@@ -48,6 +65,29 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
             )
             for one in wanted
         ]
+
+
+def _add_read_token(context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> RotatedSecret:
+    if not _READ_TOKEN_NAMES.issuperset(request.names):
+        raise OperationError(
+            "the cluster has no read-only token yet. First create it with `kingbus passwords rotate read-token`"
+        )
+    given = None
+    if request.password_file is not None:
+        given = read_given_password(request.password_file)
+        _refuse_other_token(nodes.files, given, ())
+    place = nodes.files.place(add_read_token(nodes, context.observer, given))
+    return RotatedSecret(
+        READ_TOKEN_OWNER.name, READ_TOKEN_OWNER.describe(), [place], is_old_valid=False, old_readers=(), is_new=True
+    )
+
+
+def _refuse_other_token(files: ClusterFiles, given: bytes, changing: Sequence[Secret]) -> None:
+    """Keep the two tokens different: whoever has the read-only one could otherwise run commands."""
+    for secret in find_secrets(files):
+        is_other_token = secret.names(OwnerKind.ADMIN) and secret not in changing
+        if is_other_token and secret.decode(files.read(secret.files[0]) or b"") == given:
+            raise OperationError(f"the --password-file has {secret}. Put a different token into it")
 
 
 def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequence[str]:

@@ -14,11 +14,10 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles
 from kingbus_node.serve.users import UsersError, load_users
+from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.text_files import decode_password, decode_text
 from kingbus_node.util.tokens import clean_token
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
-
-_TOKEN: Final = "token"
 
 
 class OwnerKind(StrEnum):
@@ -37,8 +36,12 @@ class SecretOwner(NamedTuple):
 
     def describe(self) -> str:
         if self.kind is OwnerKind.ADMIN:
-            return "the admin token"
+            return "the read-only token" if self.name == READ_TOKEN else "the admin token"
         return f"the password of {self.name} on the {'nodes' if self.kind is OwnerKind.USER else 'source'}"
+
+
+ADMIN_TOKEN_OWNER: Final = SecretOwner(OwnerKind.ADMIN, "token")
+READ_TOKEN_OWNER: Final = SecretOwner(OwnerKind.ADMIN, READ_TOKEN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +104,9 @@ def _uses(files: ClusterFiles) -> Iterator[tuple[SecretOwner, Path | None]]:
         yield SecretOwner(OwnerKind.ACCOUNT, user), settings.password_file
     yield from _uses_of_users(files, config.serve.users_file)
     if config.admin.token_file is not None:
-        yield SecretOwner(OwnerKind.ADMIN, _TOKEN), config.admin.token_file
+        yield ADMIN_TOKEN_OWNER, config.admin.token_file
+    if (read_token := files.find_read_token()) is not None:
+        yield READ_TOKEN_OWNER, read_token
 
 
 def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[tuple[SecretOwner, Path | None]]:

@@ -84,6 +84,16 @@ class RunningNodes:
         for client in self._deployment.clients().values():
             client.at(client.url, self.files.shown(file)).status(local=True)
 
+    def refuse_token(self, file: Path) -> bool:
+        """Return whether a node refuses the token in the file."""
+        try:
+            self.check_token(file)
+        except RefusedError as error:
+            if error.status != HTTPStatus.UNAUTHORIZED:
+                raise
+            return True
+        return False
+
     def warn_of_checks_with_token(self) -> None:
         for name, client in self._deployment.clients().items():
             with contextlib.suppress(AdminError):

@@ -28,7 +28,7 @@ from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, S
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
 from kingbus_node.jobs.changes.passwords.channels import ClusterChannels
-from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret
+from kingbus_node.jobs.changes.passwords.inventory import READ_TOKEN_OWNER, OwnerKind, Secret
 from kingbus_node.jobs.changes.passwords.nodes import KnownReaders, RunningNodes, describe_readers
 from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
@@ -201,7 +201,10 @@ class Rotation:
         self.progress.advance(changes, ChangePhase.SWITCHING)
 
     def _prove_on_nodes(self, change: SecretChange) -> None:
-        if change.secret.names(OwnerKind.ADMIN):
+        # The operator also gives a read-only token to pods of earlier releases, which ignore it.
+        if READ_TOKEN_OWNER in change.secret.owners and self._nodes.refuse_token(change.secret.files[0]):
+            self._observer.note("Warning: the nodes accept no read-only token. They may need an upgrade.")
+        elif change.secret.names(OwnerKind.ADMIN):
             self._nodes.check_token(companions(change.secret.files[0]).new)
         for user in change.secret.names(OwnerKind.USER):
             for node in self._nodes.view().nodes:

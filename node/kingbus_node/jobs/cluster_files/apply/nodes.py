@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -155,7 +156,7 @@ def nodes_of_hosts(files: ClusterFiles, client: AdminClient) -> tuple[list[Direc
     elif status.cluster_id not in clusters and (clusters or not addresses & published.keys()):
         raise OperationError(
             f"{client.url} belongs to another cluster than the hosts in {files.directory}. Run "
-            f"`. {files.directory / 'env'}`, or name that cluster's directory with --to"
+            f"`. {shlex.quote(str(files.directory / 'env'))}`, or name that cluster's directory with --to"
         )
     return nodes, [member.name for member in status.members] if status else []
 

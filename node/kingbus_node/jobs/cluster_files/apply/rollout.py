@@ -7,6 +7,7 @@ kill or a host that was down has left.
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -135,7 +136,7 @@ class Rollout:
             manifests = files.directory / MANIFESTS
             raise OperationError(
                 f"{files.directory} is for Kubernetes, where the operator writes the nodes' files. Edit the manifests "
-                f"in {manifests}, and run `kubectl apply -f {manifests}`"
+                f"in {manifests}, and run `kubectl apply -f {shlex.quote(str(manifests))}`"
             )
         if not files.hosts:
             self.nodes = self._everyone = nodes_without_hosts(files, client)

@@ -32,6 +32,7 @@ from kingbus_node.jobs.cluster_files.files import (
 from kingbus_node.jobs.cluster_files.layout import BACKUP_UNITS, CERTIFICATES, PEER, UNIT
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
+from kingbus_node.util.read_token import READ_TOKEN
 
 
 class SetupError(Exception):
@@ -72,10 +73,15 @@ def for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: 
         "node": {"data_dir": "/var/lib/kingbus"},
         "raft": {"tls": _tls(certificates.CERTIFICATE, certificates.KEY)},
         "serve": {},
-        "admin": {"token_file": "token", "tls": _tls(certificates.SERVER_CERTIFICATE, certificates.SERVER_KEY)},
+        "admin": {
+            "token_file": "token",
+            "read_token_file": READ_TOKEN,
+            "tls": _tls(certificates.SERVER_CERTIFICATE, certificates.SERVER_KEY),
+        },
     }
     merged = {name: {**settings.get(name, {}), **installed.get(name, {})} for name in (*installed, *settings)}
-    return SharedSettings(port, merged, {"token": secrets.token_urlsafe(24).encode(), **written, UNIT: _unit(UNIT)})
+    tokens = {name: secrets.token_urlsafe(24).encode() for name in ("token", READ_TOKEN)}
+    return SharedSettings(port, merged, {**tokens, **written, UNIT: _unit(UNIT)})
 
 
 def add_backup_units(cluster: ClusterFiles) -> None:

@@ -77,18 +77,18 @@ class Scripts:
         self.environment = files.directory.absolute() / _ENVIRONMENT
         self.script = files.directory / (_UPDATE_SCRIPT if known else INSTALL_SCRIPT)
         self._values = {
-            "hosts": " ".join(hosts),
+            "hosts": shlex.join(hosts),
             "directory": shlex.quote(str(files.directory.absolute())),
             "environment": shlex.quote(str(self.environment)),
             "options": _OVERWRITE if hosts[0] in known else "",
-            "started": " ".join(_url(files, host) for host in hosts),
+            "started": shlex.join(_url(files, host) for host in hosts),
         }
         added = hosts if known else hosts[1:]  # the first host of a new cluster is its first member
         everyone = ",".join(_url(files, host) for host in hosts)  # in the given order, unlike the environment's
         joining = [str(Address(host, shared.raft_port)) for host in added if host not in known]
-        init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {everyone}"
+        init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {shlex.quote(everyone)}"
         self._ending = "" if known else f"kingbus leader show >/dev/null 2>&1 || {init}\n"
-        self._ending += f"kingbus members add {' '.join(joining)}\n" if joining else ""
+        self._ending += f"kingbus members add {shlex.join(joining)}\n" if joining else ""
         self._ending += (
             _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED
         ) + "kingbus status\n"
