@@ -155,6 +155,13 @@ def test_every_named_file_is_read(folder, name, setting):
     assert str(folder / name) in line
 
 
+def test_read_token_must_differ_from_the_admin_token(folder):
+    (folder / "copy").write_text(FILES["token"])
+    result = check(folder, KINGBUS_ADMIN__READ_TOKEN_FILE="copy")
+    assert result.exit_code == 1
+    assert "has the admin token" in result.stderr
+
+
 def test_all_bad_files_are_reported_at_once(folder):
     for name in ("repl.password", "token", "keys"):
         (folder / name).write_text("\n")

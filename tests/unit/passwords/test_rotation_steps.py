@@ -9,12 +9,13 @@ import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets, shortest_name
 from kingbus_node.jobs.changes.passwords.nodes import KnownReaders
 from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest, Rotation
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.util.tokens import TokenFile
+from kingbus_node.util.tokens import TokenFile, read_only_tokens
 
 CONFIGURATION = """
 node: {name: one, data_dir: data}
@@ -164,3 +165,18 @@ def test_old_password_stays_valid_while_a_node_does_not_list_its_readers(directo
     rotation = nodes.rotation(force=True)
     rotation.discard([rotation.progress.find(kept)])
     assert rotation.progress.find(kept) is None
+
+
+def test_new_read_token_does_not_revive_one_that_was_withdrawn(directory: Path):
+    (directory / ".read-token.rotating-old").write_text("leaked")
+    nodes = Nodes(directory)
+    nodes.check_token = lambda _: None
+    add_read_token(nodes, Impatient(), b"new")
+    assert read_only_tokens(ClusterFiles(directory).find_read_token()) == ["new"]
+
+
+def test_read_token_is_not_added_for_nodes_that_would_restart(directory: Path):
+    before = contents(directory)
+    with pytest.raises(OperationError, match="Upgrade the nodes first"):
+        add_read_token(Nodes(directory, old_nodes=["one"]), Impatient(), None)
+    assert contents(directory) == before

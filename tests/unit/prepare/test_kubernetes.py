@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import hashlib
 import json
+import sys
 from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 import yaml
+from support.commands import run
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.connection import read_user
@@ -94,4 +97,32 @@ def test_pods_have_the_admin_password_without_failover_only_with_a_kept_service(
         assert pods.are_current({"orders-0": True})
         files.set(files.config.source.password_file, b"new")
         pods = MountedFiles(SimpleNamespace(run=lambda *_: report), secrets, files, Observer())
+        assert not pods.are_current({"orders-0": True})
+
+
+def test_rotation_waits_until_pods_have_exactly_the_files_of_the_read_token(tmp_path):
+    pod = tmp_path / "pod"
+    mounted = {"source/password": "reading", "source-admin/password": "managing", "admin/token": "admin"}
+    for name, value in (mounted | {"admin/read-token": "old"}).items():
+        (pod / name).parent.mkdir(parents=True, exist_ok=True)
+        (pod / name).write_text(value)
+
+    def run_kubectl(verb, *words):
+        if verb != "exec":
+            return ""
+        arguments = words[words.index("python") + 1 :]
+        return run(sys.executable, *(word.replace("/etc/kingbus", str(pod)) for word in arguments)).stdout
+
+    kubectl = SimpleNamespace(run=run_kubectl, get=lambda *_: {"data": {"read-token": base64.b64encode(b"new")}})
+    secrets = SimpleNamespace(
+        values=lambda name: {"read-token": b"new"} if name == "orders-admin" else read_secret(name),
+        belongs_to=lambda *_: False,
+    )
+    with closing(SpecFiles(tmp_path, CLUSTER, secrets, (10, 11))) as files:
+        files.find_read_token()
+        pods = MountedFiles(kubectl, secrets, files, Observer())
+        assert not pods.are_current({"orders-0": True})
+        (pod / "admin/read-token").write_text("new")
+        assert pods.are_current({"orders-0": True})
+        (pod / "admin/.read-token.rotating-old").write_text("old")
         assert not pods.are_current({"orders-0": True})

@@ -41,8 +41,7 @@ def run_in_pod(kubectl: Kubectl, pod: str, words: Sequence[str]) -> int | None:
     except CannotStartError as error:
         say_local(error)
         return None
-    variables = f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", f"KINGBUS_USER={name_for_audit(kubectl)}"
-    program = "env", *variables, "kingbus"
+    program = "env", f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", "kingbus"
     command = kubectl.command("exec", pod, f"--container={CONTAINER}", "--", *program, *words, f"--config={CONFIG}")
     if words[1] == "fetch" and sys.stdout.isatty():
         raise click.UsageError("a backup does not belong on a terminal: redirect the output")
