@@ -83,6 +83,10 @@ def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell,
     unused_links = {cluster / host / "shared.yaml"} if release in BEFORE_CLONES else set()
     assert files - set(cluster.rglob("*")) == unused_links
 
+    before = contents(cluster), contents(etc)
+    assert re.search(r"read_token_file.*unknown key", reader.type("! kingbus passwords rotate read-token"))
+    assert (contents(cluster), contents(etc)) == before
+
     # An edit of a whole copy counts for the release too. 40b5b9f then turns the copies into links again.
     own = cluster / host / "kingbus.yaml"
     own.write_text(own.read_text().replace("90d", "91d"))

@@ -198,7 +198,7 @@ def follow_on_call_page(site: Site) -> None:
     reader.type("kingbus binlogs purge --before 2020-01-01 --yes")
     logs = shlex.join(map(str, site.node_logs()))
     reader.preamble += f"export KINGBUS_ADMIN_TOKEN_FILE=on-call/read-token\njournalctl() {{ cat {logs}; }}\n"
-    heading = "## Find out who purged or promoted"
+    heading = "### Find out who purged or promoted"
     reader.watch(ON_CALL, heading, 0, until="dba@workstation")
     reader.watch(ON_CALL, heading, 1, until="purge.*dba@workstation")
 
