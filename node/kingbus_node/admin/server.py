@@ -125,7 +125,7 @@ class AdminServer:
         )
         files = self._settings.tls
         tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
+        peer_tls = pem.client_context(files.ca) if files.ca or files.cert else None
         paths = [path for path in (files.cert, files.key, files.ca) if path is not None]
         certificates = ReloadingFile(paths, lambda: self._load_tls(tls, peer_tls), OSError, "admin.tls", logger)
         self._peers = Peers(self._name, peer_tls)

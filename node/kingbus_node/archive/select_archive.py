@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -18,6 +17,7 @@ from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.metadata import Part
 from kingbus_node.store.state import LogState
+from kingbus_node.util.suggestions import shell_words
 
 
 class NoArchiveError(RestoreError):
@@ -92,7 +92,7 @@ def open_archive(
         if part_name == name or (name is None and part_name not in continued):
             if not found:
                 raise ColdArchiveError(str(cold_error), catalogs[part_name]) from cold_error
-            others = "".join(f", or choose --archive {shlex.quote(item)}" for item in found)
+            others = "".join(f", or choose --archive {shell_words(item)}" for item in found)
             raise RestoreError(f"{cold_error}{others}") from cold_error
     names = _latest(found)
     if name is None:  # a cluster that never reached its source leaves an archive without binlogs

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import time
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
@@ -32,6 +31,7 @@ from kingbus_node.cli.times import parse_time
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.startup import loading_modules
+from kingbus_node.util.suggestions import shell_words
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.observer import Observer
@@ -234,7 +234,7 @@ def _show_serving(
                 file.write(statements.encode())
             stack.callback(sql.unlink, missing_ok=True)
         # the client's `source` command would continue after an error
-        shown = statements if sql is None else f"  {recovery.state.flavor} < {shlex.quote(str(sql))}\n"
+        shown = statements if sql is None else f"  {recovery.state.flavor} < {shell_words(sql)}\n"
         fields = {"target": str(recovery.state.executed), "listen": str(request.listen)}
         print_result(
             fields | {"sql": None if sql else statements, "sql_file": sql and str(sql)},

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -35,6 +34,7 @@ from kingbus_node.config.values import (
     with_default_port,
 )
 from kingbus_node.util.addresses import ADMIN_PORT, MYSQL_PORT, RAFT_PORT, Address
+from kingbus_node.util.suggestions import shell_words
 
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
 CONFLICT = "kingbus_contradiction"
@@ -437,7 +437,7 @@ def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
     yield (
         f"{' and '.join(exposed)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
         "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
-        f"  kingbus certs {shlex.quote(host)} OTHER-HOST OTHER-HOST\n"
+        f"  kingbus certs {shell_words(host)} OTHER-HOST OTHER-HOST\n"
         "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"
         "  tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}\n"
         "On a trusted network, you can set `insecure: true` instead"

@@ -156,7 +156,11 @@ class HttpNodes:
     ) -> object:
         assert self._session is not None, "use the client as a context manager"
         address = f"[{target.ip}]" if ":" in target.ip else target.ip
-        headers = {"Authorization": f"Bearer {target.token}", "Accept-Encoding": "identity"}
+        headers = {
+            "Authorization": f"Bearer {target.token}",
+            "Accept-Encoding": "identity",
+            "X-Kingbus-User": "kingbus-operator",  # for the nodes' audit lines
+        }
         try:
             async with self._session.request(
                 method,

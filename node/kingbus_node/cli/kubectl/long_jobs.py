@@ -29,6 +29,7 @@ from kingbus_node.cli.options import default_directory
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import shell_words
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
 _LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
@@ -146,8 +147,8 @@ class LongJobs:
         name = self._name(words)
         keys = [key for key in LOGIN_FILES.values() if any(word.endswith(f"/login/{key}") for word in words)]
         if keys:
-            sources = " ".join(f"--from-file={key}" for key in keys)
-            click.echo(f"# The Job needs this Secret: kubectl create secret generic {name} {sources}")
+            sources = [f"--from-file={key}" for key in keys]
+            click.echo(f"# The Job needs this Secret: kubectl create secret generic {shell_words(name, *sources)}")
         job = self._build(name, command, needs, ["kingbus"], words, name if keys else None)
         click.echo(yaml.safe_dump(json.loads(json.dumps(job)), sort_keys=False), nl=False)  # without YAML's aliases
 

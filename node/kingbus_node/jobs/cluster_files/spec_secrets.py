@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-import shlex
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
+from kingbus_node.util.suggestions import shell_words
 
 REVISION: Final = "kingbus.io/revision"
 """The label that counts a Secret's changes. The chart's admission policy refuses other values without a higher one."""
@@ -25,8 +25,8 @@ class SecretKey(NamedTuple):
 
     def command(self, namespace: str) -> str:
         """Return a shell command that prints the value."""
-        template = shlex.quote(f"{{{{index .data {json.dumps(self.key)} | base64decode}}}}")
-        return f"kubectl get secret {shlex.quote(self.secret)} -n {shlex.quote(namespace)} -o go-template={template}"
+        template = f"{{{{index .data {json.dumps(self.key)} | base64decode}}}}"
+        return f"kubectl get secret {shell_words(self.secret, '-n', namespace)} -o go-template={shell_words(template)}"
 
 
 class Secrets:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 
 from kingbus_node.archive.catalog import ArchiveCatalog
@@ -18,6 +17,7 @@ from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.util import text_files
 from kingbus_node.util.startup import free_large_buffers
+from kingbus_node.util.suggestions import shell_words
 
 
 def find_account(files: ClusterFiles, user: str | None, password_file: Path | None, ca: str) -> ReplicationAccount:
@@ -54,7 +54,7 @@ def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOp
     # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
     if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):
         return own.archive
-    instead = f"copy a running server, as with --from {shlex.quote(str(cluster.source))}"
+    instead = f"copy a running server, as with --from {shell_words(cluster.source)}"
     if url is None:
         raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
     if not is_directory:  # only the configuration has a store's endpoint and credentials

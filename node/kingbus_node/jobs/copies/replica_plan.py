@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -52,6 +51,7 @@ from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
 from kingbus_node.jobs.copies.time_zone import check_replica_time_zone
 from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.suggestions import shell_words
 
 _FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS, BackupState.UNLOADABLE)
 """A replica needs the binlogs of the nodes, whatever the archive has."""
@@ -317,7 +317,7 @@ def _choose_backup(
 
     if_none = (
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
-        f"create`, or copy a running server, as with --from {shlex.quote(str(cluster.source))}"
+        f"create`, or copy a running server, as with --from {shell_words(cluster.source)}"
     )
     earlier = preferred_dump(session, accept_differences=options.accept_differences)
     if earlier and options.backup is None:

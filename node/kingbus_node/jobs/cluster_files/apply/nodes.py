@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,7 +18,7 @@ from kingbus_node.jobs.cluster_files.apply.machine import in_parallel
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, pins_keys
 from kingbus_node.source.settings import describe_dropped_source, drops_source
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import shell_words, suggest
 
 
 @dataclass(slots=True)
@@ -156,7 +155,7 @@ def nodes_of_hosts(files: ClusterFiles, client: AdminClient) -> tuple[list[Direc
     elif status.cluster_id not in clusters and (clusters or not addresses & published.keys()):
         raise OperationError(
             f"{client.url} belongs to another cluster than the hosts in {files.directory}. Run "
-            f"`. {shlex.quote(str(files.directory / 'env'))}`, or name that cluster's directory with --to"
+            f"`. {shell_words(files.directory / 'env')}`, or name that cluster's directory with --to"
         )
     return nodes, [member.name for member in status.members] if status else []
 

@@ -7,7 +7,6 @@ kill or a host that was down has left.
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -38,6 +37,7 @@ from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
 from kingbus_node.jobs.cluster_files.setup.hosts import add_backup_units, is_this_machine
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import is_companion
+from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import polling
 
 _RELOAD_TIMEOUT: Final = 30.0  # the admin API takes a new certificate within five seconds
@@ -136,7 +136,7 @@ class Rollout:
             manifests = files.directory / MANIFESTS
             raise OperationError(
                 f"{files.directory} is for Kubernetes, where the operator writes the nodes' files. Edit the manifests "
-                f"in {manifests}, and run `kubectl apply -f {shlex.quote(str(manifests))}`"
+                f"in {manifests}, and run `kubectl apply -f {shell_words(manifests)}`"
             )
         if not files.hosts:
             self.nodes = self._everyone = nodes_without_hosts(files, client)

@@ -43,6 +43,7 @@ from kingbus_node.jobs.recovery.restore.start import (
 )
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
+from kingbus_node.util.suggestions import shell_words
 
 
 class PartialDump(SqlDump):
@@ -88,7 +89,7 @@ def choose_dump(
         problem = f"backup {backup.id} is of {backup.server}, which differs from the source, so it may have wrong rows"
         if wanted is None:
             session.observer.note_once(f"Skipping the backups of {backup.server}, which differs from the source.")
-            raise OperationError(f"{problem}. A restore loads it with --backup {backup.id}", Reason.BACKUP)
+            raise OperationError(f"{problem}. A restore loads it with --backup {shell_words(backup.id)}", Reason.BACKUP)
         session.observer.note_once(f"Warning: {problem}.")
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:

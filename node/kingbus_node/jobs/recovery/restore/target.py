@@ -12,7 +12,6 @@ refused unless one position separates the commits up to it from the later ones.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -43,6 +42,7 @@ from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.metadata import Metadata, StoredSource
 from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
+from kingbus_node.util.suggestions import shell_words
 
 _MAX_SKEW: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
@@ -109,11 +109,11 @@ class _Transaction(NamedTuple):
     @property
     def until_option(self) -> str:
         """The command-line option that stops after it."""
-        return f"--until-gtid {self.gtid}" if self.gtid else f"--until-position {shlex.quote(str(self.end))}"
+        return f"--until-gtid {shell_words(self.gtid)}" if self.gtid else f"--until-position {shell_words(self.end)}"
 
     @property
     def before_option(self) -> str:
-        return f"--before-gtid {self.gtid}" if self.gtid else f"--until-position {shlex.quote(str(self.start))}"
+        return f"--before-gtid {shell_words(self.gtid)}" if self.gtid else f"--until-position {shell_words(self.start)}"
 
     @property
     def search_advice(self) -> str:
