@@ -6,7 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from support.servers.documents import blocks
+
 from e2e.helpers import TIMEOUT, Sandbox, environment
+from e2e.shop import Shop
 from kingbus_operator.planning.observed import dig
 
 PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
@@ -37,3 +40,26 @@ def test_plugin_status_logs_verify_transfer_and_source_switch(running: Sandbox) 
     running.wait_settled(3)
     assert dig(running.status(), "source", "endpoint") == f"{address}:3306", "the operator has not gone back"
     running.assert_converges()
+
+
+def test_on_call_staff_can_look_but_not_command(running: Sandbox, tmp_path: Path) -> None:
+    shell = Shop(running, tmp_path).shell
+    role, _, search, show_token, rotate = blocks("docs/tasks/give-read-only-access.md", "## On Kubernetes")
+    shell.run(role.replace("--group=on-call", "--user=on-call"))
+    on_call = "kubectl kingbus --as on-call"
+    purge = "binlogs purge --before 2020-01-01"
+    restarts = running.restarts()
+
+    assert "orders-2" in shell.run(f"{on_call} status")
+    assert "read-only token" in shell.run(f"! {on_call} {purge}")
+    shell.run(f"kubectl kingbus {purge}")
+    lines = shell.run(search.replace("kubectl kingbus", on_call)).splitlines()
+    assert any("on-call" in line and "denied" in line for line in lines)
+    administrator = shell.run("kubectl auth whoami -o jsonpath='{.status.userInfo.username}'").strip()
+    assert any(administrator in line and "denied" not in line for line in lines)
+
+    token = shell.run(show_token)
+    shell.run(rotate)
+    assert shell.run(show_token) != token
+    assert "orders-2" in shell.run(f"{on_call} status")
+    assert running.restarts() == restarts
