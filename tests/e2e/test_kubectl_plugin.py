@@ -51,7 +51,7 @@ def test_on_call_staff_can_look_but_not_command(running: Sandbox, tmp_path: Path
     restarts = running.restarts()
 
     assert "orders-2" in shell.run(f"{on_call} status")
-    assert "read-only token" in shell.run(f"! {on_call} {purge}")
+    assert "read-only token" in shell.run(f"! {on_call} {purge} 2>&1")
     shell.run(f"kubectl kingbus {purge}")
     lines = shell.run(search.replace("kubectl kingbus", on_call)).splitlines()
     assert any("on-call" in line and "denied" in line for line in lines)
