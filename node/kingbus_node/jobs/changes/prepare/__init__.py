@@ -1,1 +1,27 @@
-"""``kingbus source prepare``: gives the source and the candidates the accounts and settings that a cluster needs."""
+"""``kingbus source prepare``: gives the source and the candidates the accounts and settings that a cluster needs.
+
+The nodes need an account that can read the source's binlog. Failover also needs an admin account, GTIDs and the
+semi-sync plugin on each server. The job checks all servers before it changes any. It then writes the cluster's files,
+creates the accounts, changes the settings that can change online, and logs in as the nodes will. It restarts no server:
+it prints the remaining settings for my.cnf or the provider's console. Each run does only the work that is still
+missing.
+
+`preparation`      the order of the steps
+`sessions`         logs in, and refuses failover where a provider or a group has its own
+`configuration`    plans the nodes' configuration; `jobs.cluster_files.kubernetes` turns it into manifests
+`server_plan`      the settings that one server lacks
+`console`          the changes that need a provider's console, in that provider's words
+`accounts`         the cluster's accounts, which with failover are created on each server
+`shared_account`   the nodes' account without failover
+`members`          the other servers that may become the primary without Kingbus's failover
+`account_log`      changes an account through the source's binlog
+`failover_advice`  warns of accounts and settings that weaken a failover
+`gtid_mode`        the steps that turn GTIDs on while the servers run
+`gtid_replicas`    finds the replicas that must take those steps too
+`gtid_obstacles`   the reasons not to turn GTIDs on
+`auto_position`    switches a candidate from file positions to GTIDs
+
+Tests: ``tests/unit/prepare/``, ``tests/integration/prepare/``, ``tests/integration/docs/test_failover_manual.py``.
+
+- Turning GTIDs on: ``tests/integration/prepare/test_running_cluster.py``
+"""

@@ -1,11 +1,46 @@
 """Restores a server, or some of its tables, from an archive.
 
-`target`         where a point-in-time recovery stops
-`served_log`     serves the archived binlogs up to there, without a cluster
-`plan`, `into`   ``restore --into``: its checks, and its steps
-`tables`         ``restore --table``
-`verify_backup`  ``backup verify``
-`script`         the SQL for a DBA who runs the replay by hand; frozen
+A point-in-time recovery loads a backup, and replays the binlogs from there to a target: a time, a GTID or a position.
+It needs no running cluster. The command itself serves the archived binlogs, and the server replicates from it. The
+served log ends at the target, so the server cannot pass it. ``restore --into`` checks the server, chooses and loads a
+backup, replays the log, checks the final position, and gives the server its own settings back. A journal on the server
+lets the same command continue after an interruption. ``backup verify`` is such a restore into a spare server, which
+must then equal the next backup.
+
+`job`          the jobs of ``kingbus restore``, whose options are in `cli.restore`
+`target`       finds where the replay stops
+`served_log`   serves the archived binlogs up to there
+`cold_target`  finds the target among objects in cold storage, or names those to thaw
+`cold_plan`    names the cold objects that a restore needs, once its target is known
+`script`       the SQL for a DBA who runs the replay by hand; frozen, so it gets no new features
+
+``restore --into``, which loads with `jobs.copies.fill`, and replays with `dbserver.dba.settings` and
+`dbserver.dba.channel`:
+
+`plan`           the request and the plan
+`planner`        decides which backup is loaded, and where the replay starts
+`destination`    refuses a server that is in use, or has data that must not be lost
+`existing_data`  checks whether a replay can continue from the server's data
+`contents`       tells where a run begins or resumes; pure
+`into`           the steps
+`record`         the journal of an unfinished restore
+`replay`         takes the server through the log, without the skipped transactions
+`kept_mistakes`  finds the rows in which a skipped transaction still has an effect
+`caveats`        warns of possible differences from the source that a restore cannot check
+`tables`         ``--table``
+
+``backup verify``, whose command is `cli.backup.verify`:
+
+`backup_chain`   chooses the backup to load, and the one to compare with
+`verify_backup`  the steps; `archive.verification_records` has the stored results
 
 A new cluster is bootstrapped from an archive by the node, in `admin.archive_bootstrap`.
+
+Tests: ``tests/unit/restore/``, ``tests/integration/restore/``.
+
+- ``--into``: ``tests/integration/restore/test_restore_into.py``, ``tests/unit/copies/``
+- The right server, and an exact replay: ``tests/integration/restore/test_right_server.py``,
+  ``tests/integration/restore/test_same_replay.py``
+- Cold storage: ``tests/unit/restore/test_cold_storage.py``
+- ``backup verify``: ``tests/unit/backup/``, ``tests/integration/backup/test_verify_backup.py``
 """

@@ -1,5 +1,12 @@
 """``kingbus binlogs undo``: take transactions back on the live source, and keep the work that has followed them.
 
+The transactions to undo are called the mistake. The job reads their row events from the cluster's binlogs, and checks
+every row against the source before it changes any. A row is a conflict if the values to restore were changed again
+after the mistake, or if restoring it would break a unique or foreign key. Conflicts stop the job, unless the DBA
+chooses to skip them. After a confirmation, the job writes the inverse changes in batches, newest first. The source logs
+them like any other transactions, so the replicas follow. Each batch records its progress in the binlog, as the name of
+a savepoint, so a second run undoes nothing twice.
+
 `job`         reads the cluster and logs in; `run` has the steps, and `request` the options and the result
 `source`      checks that a server is the cluster's writable source
 `log`         joins the nodes' binlogs with those that only the archive has
@@ -7,8 +14,9 @@
 `mistake`     reads them into a file, and cuts them into batches; each is an `origin`
 `selection`   decides which of their changes --table and --type select, with triggers and cascades
 `spare`       gets from a backup the changes that the binlog lacks, and with `lost_tables` the dropped definitions
-`since`       reads the log after them, for the `records` of earlier undos, XA outcomes, `alterations` and `former_keys`
-`returning`   brings dropped tables and AUTO_INCREMENT counters back, with `ddl`
+`since`       reads the log after them, for earlier undos, XA outcomes, `alterations` (DDL) and `former_keys`
+`records`     the names of the savepoints in which an undo records its progress
+`returning`   brings dropped tables and AUTO_INCREMENT counters back, with `ddl`; `return_record` tracks that
 `migrations`  converts the rows to the columns that their tables have now
 `choice`      narrows them to chosen kinds and columns
 `planner`     reads their `tables` and `constraints`, and builds the `plan`, which checks and commits the batches
@@ -19,5 +27,13 @@
 `writer`      changes the rows, with row events or with the statements of `sql`
 `advice`      says what to do after a refusal
 
-The package `inversion` has the parts that a rewind uses too.
+The package `jobs.recovery.inversion` has the parts that a rewind uses too.
+
+The command is `cli.binlogs.undo`, and on Kubernetes `cli.kubectl.undo`. It shares the options of `cli.binlogs.criteria`
+with the search, whose `jobs.recovery.search.columns` selects updates by column.
+
+Tests: ``tests/unit/undo/``, ``tests/integration/undo/``.
+
+- By column or by search: ``tests/integration/undo/test_choices.py``
+- DROP and TRUNCATE: ``tests/integration/undo/test_dropped_tables.py``, ``tests/integration/undo/test_spare.py``
 """

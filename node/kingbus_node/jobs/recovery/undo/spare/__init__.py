@@ -1,7 +1,9 @@
 """``binlogs undo --spare``: get from a backup the row changes that the binlog lacks.
 
-A spare server is restored to just before a transaction, and then applies it. The difference between the two states of a
-table stands in for the transaction's row events. It stays on the spare, so a second run restores nothing.
+The binlog lacks the old rows of a DROP, a TRUNCATE, a change in statement format, or an unlogged cascade of a foreign
+key. So the affected tables are restored on a spare server to just before such a transaction, and the spare then applies
+it. The difference between the two states of a table stands in for the transaction's row events, and the undo goes on as
+usual. The difference stays on the spare, so a second run restores nothing.
 
 `steps`       decides what to do on the spare, and gives the differences to the `Mistake`
 `need`        finds the transactions of which the binlog has only a part
@@ -15,4 +17,6 @@ table stands in for the transaction's row events. It stays on the spare, so a se
 `record`      describes the differences that a spare has
 `images`      reads their rows from its binlog
 `ordering`    pairs the old and new rows, and puts the changes into an order that unique keys allow
+
+Tests: ``tests/integration/undo/test_spare.py``, ``tests/integration/undo/test_spare_series.py``.
 """
