@@ -1,1 +1,28 @@
-"""The admin HTTP API, for the status page, probes, Prometheus and the CLI. Start at `routes` and `backend`."""
+"""The admin HTTP API, for the status page, probes, Prometheus and the CLI. Start at `routes` and `backend`.
+
+`routes`             the route table, from which `server` and `openapi` are built
+`command_handlers`   the HTTP handlers of commands and searches
+`query_handlers`     the HTTP handlers that need no leader
+`commands`           the commands, which any node accepts and the leader runs
+`bodies`             the request bodies; `content_encoding` decompresses them once the request is authorized
+`descriptions`       the schema names, and the descriptions of the response fields
+`auth`               checks the admin token and the read-only token
+`request_audit`      writes the audit lines of HTTP requests
+`status`             builds the views of members, replicas and binlogs
+`health`             finds the problems that ``kingbus status`` reports
+`page`               serves the status page, ``page.html``
+`metrics`            the Prometheus metrics; the alert rules and the dashboard are in ``deploy/monitoring/``
+`archive_bootstrap`  bootstraps a cluster from an archive
+
+The response types and the client are in `api`. Those of status and health are in `api.cluster`.
+
+Tests: ``tests/unit/admin/`` with its fakes in ``tests/unit/admin/fakes.py``, and ``tests/integration/admin/``. Test a
+command on a follower too.
+
+- Status and health: ``tests/unit/admin/test_status.py``, ``tests/unit/admin/test_health.py``,
+  ``tests/integration/admin/test_node_status.py``
+- Metrics and alerts: ``tests/unit/admin/test_metrics.py``, ``tests/integration/admin/test_metrics_values.py``,
+  ``tests/integration/admin/test_alerts.py``
+- Audit lines: ``tests/unit/admin/test_audit.py``, ``tests/integration/admin/test_audit_lines.py``
+- The read-only token: ``tests/unit/admin/test_read_token.py``
+"""

@@ -4,4 +4,12 @@ The field names are a public interface: add fields, but rename none. A new field
 for nodes of older releases. A newer node may send a state or a role that is not listed here, so a table that is indexed
 by one needs a fallback. Sizes and positions are in bytes, durations in seconds, and times in Unix seconds. ``None``
 means "unknown" or "not applicable", never zero. This package imports no library, because every command loads it.
+
+`client`    the routes as typed methods, over the HTTP requests of `connection`
+`cluster`   the types for status, health and members
+`findings`  merges and summarizes the problems behind a health state
+
+The other response types are in `binlogs`, `failover`, `replicas`, `source` and `verification`.
+
+Tests: ``tests/unit/api/``, ``tests/unit/admin/``, ``tests/integration/admin/``.
 """

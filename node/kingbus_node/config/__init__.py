@@ -8,4 +8,18 @@
 
 ``KINGBUS_<SECTION>__<KEY>`` overrides one key, with another ``__`` for each further level, for example
 ``KINGBUS_STORAGE__RETENTION__MAX_AGE=3d``. Lists are comma-separated or YAML. An empty value means "not set".
+
+`schema`   the sections and keys, which ``docs/reference/configuration.md`` describes
+`values`   the types of settings, and their parsers
+`loader`   reads the file and the environment
+`live`     lists the keys that can change without a restart
+`watcher`  decides when a running node reloads its file
+
+After a reload, `failover.topology` handles added and retired servers. `source.settings` tells which changes need a new
+connection to the source.
+
+Tests: ``tests/unit/config/``.
+
+- Reloading: ``tests/unit/config/test_reload.py``, ``tests/unit/failover/test_retiring.py``,
+  ``tests/integration/failover/test_reload.py``
 """

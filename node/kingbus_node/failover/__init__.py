@@ -1,1 +1,44 @@
-"""Switchover and failover: promotes another server to be the source. Start at `controller`, then `promotion`."""
+"""Switchover and failover: promotes another server to be the source. Start at `controller`, then `promotion`.
+
+`controller`         the rules that keep a promotion from losing a commit
+`observation`        one immutable view of the servers and the log, from which each decision is made
+`decisions`          decides what to do to the source, and which server replaces it; pure
+`replica_decisions`  decides whether each other server is fenced or read-only; pure
+`reconciler`         carries out the decisions while no promotion runs
+`promotion`          the steps of a switchover or a failover
+`topology`           access to the managed servers, as they are added and retired
+`rejoin`             makes a former source a replica
+`rejoin_decisions`   decides whether `healing` does that without a command; pure
+`history`            the records of the last promotion, and of the sources that have yet to rejoin
+
+`dbserver.managed` polls and fences the servers. Tests: ``tests/unit/failover/``, ``tests/simulation/failover/``,
+``tests/integration/failover/``.
+
+Detecting a failed source. `faults` judges the source and whether applications are routed to it, in pure functions, and
+`automatic` starts the failover. `outage_watch` asks the other nodes. `crash_watch` tells a crash from a shutdown, with
+`dbserver.managed.crashes`. `source.commit_progress` tells whether commits finish. Tests:
+``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
+``tests/integration/failover/test_crashed_source.py``.
+
+Candidates that may lack rows. `observation` has the signs, and `doubts` enters them in the record of
+`cluster.filtered_replicas`. The signs come from `failed_transactions`, `missing_databases`,
+`dbserver.managed.quick_skips` and `dbserver.managed.repeated_transactions`. Tests:
+``tests/unit/failover/test_doubts.py``, ``tests/integration/failover/test_lived_in_servers.py``,
+``tests/integration/failover/test_crashes_and_errors.py``.
+
+Applications that pass the fence. `dbserver.managed.privileged_clients` finds them, `fenced_writes` notices their
+commits, and `jobs.changes.prepare.failover_advice` warns of their accounts. Tests:
+``tests/integration/failover/test_rewinding.py``, ``tests/integration/prepare/test_failover_advice.py``.
+
+The duration of a failover. `estimate` predicts it, in pure functions, from the apply rate that `backlog` measures.
+Tests: ``tests/unit/failover/test_estimate.py``.
+
+The address for reads. `read_decisions` chooses the replicas, in pure functions, and `read_router` records the choice.
+`applied_lag` and `log_lag` measure the lag, and `read_capacity` finds the replicas that are running out of connections.
+On Kubernetes, `kube.read_service` publishes the result. Tests: ``tests/unit/failover/test_reads.py``,
+``tests/integration/failover/test_reads.py``.
+
+Draining. `drain` acts on the mark of `dbserver.facts.drain`, which says that a server is about to stop. The command and
+the shutdown hook are in `cli.drain`. Tests: ``tests/unit/failover/test_drain.py``,
+``tests/integration/failover/test_drain.py``.
+"""

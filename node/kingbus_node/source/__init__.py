@@ -11,6 +11,19 @@ The connection and the framing of a dump are in `dbserver.client`. The main modu
 `dump`        reads one dump into the log (`proposal_queue`, `acknowledger`); once caught up, in the Raft loop (`live`)
 `status`      the state of the connection, the lag and the counters
 `reader`      the thread that runs all of this: chooses the endpoint, and retries
+
+Beside those:
+
+`other_replicas`   decides whether `acknowledger` leaves semi-sync to the source's other replicas
+`commit_progress`  decides from the samples of `commit_monitor` whether the source's commits finish; pure
+`names`            the names of binlog files
+`settings`         the source settings in the cluster metadata, and the changes that need a new connection
+`variables`        reads the source's system variables
+
+Tests: ``tests/unit/source/``, ``tests/integration/source/``.
+
+- The progress of commits: ``tests/unit/source/test_commit_progress.py``
+- File names and positions: ``tests/unit/source/test_names.py``, ``tests/integration/serve/test_snapshot_positions.py``
 """
 
 from __future__ import annotations

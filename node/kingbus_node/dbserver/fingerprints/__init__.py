@@ -13,4 +13,8 @@ the digests. The caller begins a `Snapshot` at a position that it knows.
 `accounts`     reads accounts and roles
 `take`         the fingerprints of a snapshot; `stored` has their format
 `compare`      a snapshot against stored fingerprints, and the search for the rows in which two tables differ
+
+A change to a checksum or a digest needs a new `stored.VERSION`.
+
+Tests: ``tests/integration/dbserver/test_fingerprints.py``, ``tests/unit/dbserver/test_stored_fingerprints.py``.
 """

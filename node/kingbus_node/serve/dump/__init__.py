@@ -1,1 +1,14 @@
-"""Binlog dumps to replicas. `start` finds the position, `stream` sends events, and `live` serves caught-up dumps."""
+"""Binlog dumps to replicas. `start` finds the position, `stream` sends events, and `live` serves caught-up dumps.
+
+A dump that is catching up reads the log through `store.cursor` and `store.shared_runs`. For a user with a table filter
+or ``uncompress_events``, these modules apply the rules of `binlog.filtering`:
+
+`rewrite_options`  chooses how events are rewritten, or refuses the client
+`rewriting`        sends the rewritten transactions
+`plain_rows`       the fast path for ordinary row transactions
+
+Tests: ``tests/unit/serve/``, ``tests/integration/serve/``, ``tests/clients/``.
+
+- Table filters: ``tests/unit/serve/test_dump_table_filter.py``, ``tests/integration/filters/``,
+  ``tests/clients/test_table_filters.py``
+"""
