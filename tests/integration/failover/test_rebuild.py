@@ -219,7 +219,9 @@ def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transaction
     whole = part.read_bytes()
     before = state(old)
     part.write_bytes(whole[:-50] + bytes(50))
-    assert part.name in rejoin(stage, old, "--rebuild", "--yes", code=1).text
+    refusal = rejoin(stage, old, "--rebuild", "--yes", code=1).text
+    assert part.name in refusal
+    assert "Or copy a running server, as with --from" in refusal
     assert state(old) == before
     part.write_bytes(whole)
     kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")

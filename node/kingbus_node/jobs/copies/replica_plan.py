@@ -11,6 +11,7 @@ from kingbus_node.archive.backups import Backup, BackupKind, part_names
 from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.cold import ColdSurvey
+from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.patient_bucket import has_met_cold, outlasting_outages
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
@@ -279,8 +280,18 @@ def _readable_backup(
     check_replica_time_zone(session, cluster, backup.at_least, at)
     if isinstance(copy, SqlDump):
         find_client(session)
-    if not is_preview:
+    if is_preview:
+        return copy, backup
+    try:
         read_before_deleting(session, context.observer, copy, record, accept_differences=options.accept_differences)
+    except OperationError as error:
+        if not isinstance(error.__cause__, ObjectError):
+            raise
+        raise OperationError(
+            f"{error}. Or copy a running server, as with --from {shell_words(cluster.source)}. "
+            f"This run has deleted nothing on {session.address}",
+            error.reason,
+        ) from error
     return copy, backup
 
 
