@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
@@ -374,7 +375,7 @@ class FailoverController:
             self.topology.outdate(self.topology.source())  # the last leader may have stopped its writes after that poll
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
-            if problems and problems != self._errors:
+            if problems and _without_durations(problems) != _without_durations(self._errors):
                 logger.warning("managed servers: %s", "; ".join(problems))
             self._errors = problems
             until_due = self._automatic.due_at - runtime.monotonic()
@@ -448,6 +449,11 @@ class FailoverController:
         except Exception:
             logger.exception("unexpected error while reconciling the managed servers")
         return None
+
+
+def _without_durations(problems: list[str]) -> list[str]:
+    """Return the problems in a form that stays the same while they last."""
+    return [re.sub(r" for \d+ s\b", "", problem) for problem in problems]
 
 
 def _result(target: str, former: str, progress: Progress) -> PromotionResult:

@@ -49,6 +49,15 @@ def test_polling_ends_when_failover_is_turned_off(world):
     assert not poll.called
 
 
+@simulated(mode="automatic")
+def test_lasting_outage_is_logged_once(world):
+    world.crash(world.db2)
+    world.crash(world.db1)
+    world.sleep(20)
+    warnings = [line for line in world.history if "managed servers: db1:3306 has been unreachable" in line]
+    assert len(warnings) == 1
+
+
 @simulated()
 def test_requests_for_a_poll_do_not_flood_a_server(world):
     with spy(network, "_poll") as poll:
