@@ -36,7 +36,7 @@ from kingbus_node.util.suggestions import suggest
 
 _AGAIN: Final = "Then run this command again."
 _FENCE: Final = ("super_read_only", "offline_mode")
-_DRAIN_HOOK: Final = "If the servers have the hook of `kingbus source drain`, such as a pod's preStop, remove it."
+_DRAIN_HOOK: Final = "If the servers have the shutdown hook that drains them, such as a pod's preStop, remove it."
 
 
 @dataclass(frozen=True, slots=True)
