@@ -108,6 +108,7 @@ class ServerPodView:
     uid: str
     node: str
     ips: tuple[str, ...]
+    terminating: bool = False
 
 
 @dataclass(frozen=True, slots=True)

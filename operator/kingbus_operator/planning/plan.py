@@ -80,7 +80,7 @@ from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.reads import empty_stale_read_service, read_name_problems
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
-from kingbus_operator.planning.unlisted_source import unlisted_source, unlisted_source_problem
+from kingbus_operator.planning.unlisted_source import is_handing_over, unlisted_source, unlisted_source_problem
 from kingbus_operator.planning.updates import current_release, delay_reason, with_live_template
 from kingbus_operator.planning.volume_ownership import (
     doomed_volumes,
@@ -125,6 +125,8 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     unlisted = None if view is None else unlisted_source(desired.cluster.spec.source, view.node)
     if unlisted is not None and unlisted in _live_configuration(desired, observed):  # the pods' file still lists it
         repairs = (*_update_labels(observed, view), *_repair_leader_service(desired, observed, view))
+        if is_handing_over(unlisted, observed):
+            return Plan(repairs, f"waiting for {unlisted}, whose pod is stopping, to hand over to a listed server")
         return Plan(repairs, problems=(unlisted_source_problem(unlisted),))
     pods = _pods_wanted(desired, observed, view)
     inputs = _inputs(desired, observed, pods)

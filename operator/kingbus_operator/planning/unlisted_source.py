@@ -10,7 +10,7 @@ from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 from kingbus_operator.api.types import Source
 from kingbus_operator.build.configmap import address
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.observed import NodeView
+from kingbus_operator.planning.observed import NodeView, Observed
 
 
 def unlisted_source(spec: Source, leader: NodeView) -> str | None:
@@ -28,6 +28,11 @@ def _manages_source(leader: NodeView) -> bool:
         return False
     # The first address of a new cluster may be wrong, and can be corrected.
     return bool(leader.executed) or leader.source.state == "connected" or leader.source_change is not None
+
+
+def is_handing_over(source: str, observed: Observed) -> bool:
+    """Return whether the source's pod is stopping, as when one change scales in its StatefulSet and the list."""
+    return any(pod.terminating and source.startswith(f"{pod.name}.") for pod in observed.server_pods)
 
 
 def unlisted_source_problem(source: str) -> Problem:

@@ -38,6 +38,7 @@ async def server_pods(api: Api, services: Sequence[SourceServiceView]) -> list[S
             uid=str(dig(body, "metadata", "uid")),
             node=str(dig(body, "spec", "nodeName")),
             ips=tuple(str(dig(item, "ip")) for item in dig_list(body, "status", "podIPs")),
+            terminating=dig(body, "metadata", "deletionTimestamp") is not None,
         )
         for body in bodies
         if dig(body, "status", "phase") == "Running"
