@@ -36,12 +36,22 @@ def test_my_cnf_restarts_the_pods_whatever_its_line_endings(tmp_path) -> None:
     def pods(text: str) -> object:
         (tmp_path / "my.cnf").write_bytes(text.encode())
         objects = helm.template(CHART, "--set-file", f"myCnf={tmp_path}/my.cnf")
-        assert "\nmax_connections = 500\n" in find(objects, "ConfigMap", "kingbus-mysql-options")["data"]["my.cnf"]
-        return find(objects, "StatefulSet", "kingbus-mysql")["spec"]["template"]
+        template = find(objects, "StatefulSet", "kingbus-mysql")["spec"]["template"]
+        assert "max_connections = 500" in template["metadata"]["annotations"]["kingbus.io/my.cnf"].split("\n")
+        return template
 
     plain = pods("max_connections = 500\nsql_mode = ''\n")
     assert pods("\ufeffmax_connections = 500\r\nsql_mode = ''\r\n") == plain
     assert pods("max_connections = 500\n") != plain
+
+
+def test_wrong_my_cnf_reaches_only_new_pods_which_check_it_first() -> None:
+    before, after = helm.template(CHART), helm.template(CHART, "--set", "myCnf=max_conections = 500")
+    (changed,) = (item for item in after if item not in before)
+    pod = changed["spec"]["template"]["spec"]
+    (check,), (server,) = pod["initContainers"], pod["containers"]
+    assert "mysqld --validate-config" in check["command"][-1]
+    assert check["volumeMounts"] == [one for one in server["volumeMounts"] if one["name"] in ("data", "options")]
 
 
 @pytest.mark.parametrize(

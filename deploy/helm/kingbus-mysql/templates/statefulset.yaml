@@ -20,8 +20,9 @@ spec:
     metadata:
       labels: {{- include "mysql.selector" . | nindent 8 }}
       annotations:
-        {{- $checksum := dict "checksum/my.cnf" (include "mysql.myCnf" . | sha256sum) }}
-        {{- toYaml (merge $checksum (.Values.podAnnotations | default dict)) | nindent 8 }}
+        {{- /* A ConfigMap would hand a wrong option also to the pods that the update has not reached. */}}
+        {{- $options := dict "kingbus.io/my.cnf" (include "mysql.myCnf" . | trim) "kubectl.kubernetes.io/default-container" "mysql" }}
+        {{- toYaml (merge $options (.Values.podAnnotations | default dict)) | nindent 8 }}
     spec:
       {{- include "mysql.pod" . | nindent 6 }}
       automountServiceAccountToken: false
@@ -42,6 +43,18 @@ spec:
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {{ toJson $term.labelSelector }}
+      initContainers:
+        # With a wrong option, mysqld would initialize half of a new volume, and never start on it again.
+        - name: check-options
+          image: {{ include "mysql.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [sh, -c, "test -d /var/lib/mysql/mysql || mysqld --validate-config"]
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext: {{ include "mysql.containerSecurity" . }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/mysql, subPath: data}
+            - {name: options, mountPath: /etc/mysql/conf.d, readOnly: true}
       containers:
         - name: mysql
           image: {{ include "mysql.image" . | quote }}
@@ -95,7 +108,8 @@ spec:
             - {name: tls, mountPath: /etc/kingbus/tls, readOnly: true}
       volumes:
         - name: options
-          configMap: {name: {{ $name }}-options}
+          downwardAPI:
+            items: [{path: my.cnf, fieldRef: {apiVersion: v1, fieldPath: "metadata.annotations['kingbus.io/my.cnf']"}}]
         - name: init
           configMap: {name: {{ $name }}-scripts, items: [{key: prepare.sh, path: prepare.sh}]}
         - name: scripts
