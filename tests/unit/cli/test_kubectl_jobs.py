@@ -97,3 +97,13 @@ def test_log_reports_an_error_with_its_reason(tmp_path):
     files = f"--defaults-file={tmp_path}/my.cnf", f"--password-file={tmp_path}/password"
     code, lines = in_pod("replicas", "add", "127.0.0.1:1", *files)
     assert (code, json.loads(lines[-1].removeprefix(REPORT))["reason"]) == (1, "login")
+
+
+def test_job_without_a_password_names_the_option_for_a_login(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    read_files(parse(["backup", "create"]))
+    assert "--defaults-file" in capsys.readouterr().err
+
+    (tmp_path / ".my.cnf").write_text("[client]\nuser=dba\npassword=secret\n")
+    read_files(parse(["backup", "create"]))
+    assert capsys.readouterr().err == ""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, LOGIN_FILES, Command
+from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.options import default_directory
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.option_file import format_client_options
@@ -22,7 +23,10 @@ def read_files(command: Command) -> dict[str, bytes]:
         password = values["password_file"].read_bytes()
     elif command.path == ["replicas", "add"] and directory.exists:
         password = find_account(directory, values.get("user"), None, "").password.encode()
-    files = secret_data([Login.read(path) for path in paths], password)
+    logins = [Login.read(path) for path in paths]
+    if paths[0] is None and not logins[0].password:  # a refusal in the Job could name only the pod's copy of the file
+        print_error(f"The Job logs in as {logins[0].user} without a password. For another login, use --defaults-file.")
+    files = secret_data(logins, password)
     if "spare_defaults_file" in values:
         files |= _option_files(LOGIN_FILES["spare_defaults_file"], Login.read(values["spare_defaults_file"]))
     return files
