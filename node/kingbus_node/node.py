@@ -152,7 +152,8 @@ def run(path: Path) -> int:
 def set_log_aside(config: Config) -> None:
     """Move the log aside, so that the node starts with an empty one. The other nodes have all of its contents."""
     data = config.node.data_dir
-    old, kept = data / "log", data / SET_ASIDE
+    old = data / "log"
+    kept = data / SET_ASIDE
     shutil.rmtree(kept, ignore_errors=True)
     old.rename(kept)
     fsync_directory(data)
@@ -195,7 +196,8 @@ class Node:
             raise FatalError(str(error)) from error
 
     def _start(self) -> None:
-        config, live = self.config, self._live
+        config = self.config
+        live = self._live
         directory = config.node.data_dir / "log"
         try:
             self._log = Log.open(directory, segment_bytes=config.storage.segment_bytes)
@@ -228,7 +230,8 @@ class Node:
         connections = self._supervisor.connections
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
-        policy, clock = policy_of(config.storage), self._ingest.source_clock
+        policy = policy_of(config.storage)
+        clock = self._ingest.source_clock
         retention = RetentionController(
             self._log, cluster, policy, clock=clock, readers=known, disks=disks, archive=self
         )
@@ -242,13 +245,16 @@ class Node:
             self._cleanup.callback(self._existing.stop)
             self._existing.start()
             cluster.bootstrap_advice = self._empty_node_advice
-            purge, interval = retention.purge_lost, config.archive.interval
-            metadata, source = self._ingest.metadata, self._ingest.status
+            purge = retention.purge_lost
+            interval = config.archive.interval
+            metadata = self._ingest.metadata
+            source = self._ingest.status
             self._archiver = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._cleanup.callback(self._archiver.stop)
             self._archiver.start()
         switcher = SourceSwitcher(live, self._log, cluster, self._ingest, connections.replicas)
-        filtered_users, table_filters = self._users_file.filtered_users, self._users_file.table_filters
+        filtered_users = self._users_file.filtered_users
+        table_filters = self._users_file.table_filters
         recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, connections.take_filtered)
         logins = StaleLogins(cluster, connections.stale_logins)
         failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users, logins.current)
@@ -487,7 +493,8 @@ class Node:
 
     def release_if_deleted(self) -> None:
         """Release the source if this pod is stopping because its whole cluster is being deleted."""
-        deadline, deletion = time.monotonic() + _RELEASE_TIMEOUT, Deletion.in_pod()
+        deadline = time.monotonic() + _RELEASE_TIMEOUT
+        deletion = Deletion.in_pod()
         self._is_deleted = deletion is not None and deletion.confirm(deadline)
         if self._is_deleted:
             logger.warning("the cluster is being deleted, with the source's Service: point applications at the source")
@@ -495,7 +502,8 @@ class Node:
 
     def _clear_old_log(self) -> None:
         """Delete the log that was set aside once this node votes again, or needs the space to catch up."""
-        kept, cluster = self.config.node.data_dir / SET_ASIDE, self._cluster
+        kept = self.config.node.data_dir / SET_ASIDE
+        cluster = self._cluster
         if not kept.exists():
             return
         if cluster.has_quorum_contact and cluster.is_voter:

@@ -114,7 +114,8 @@ class Bootstrap:
             outcome.set_exception(CommandRejected(str(error)) if known else error)
 
     def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
-        config, cluster = self._live.current, self._cluster
+        config = self._live.current
+        cluster = self._cluster
         if request.cluster_id == cluster.cluster_id:
             return BootstrapResult(cluster.cluster_id, str(cluster.incarnation))
         cluster.bootstrapper.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
@@ -162,7 +163,8 @@ class Bootstrap:
         """Return the newest object. Raises CommandRejected if it is not `before`, or if this node has ever seen the
         archive grow: its cluster may be running.
         """
-        name, newest = catalog.parts[-1].name, catalog.newest()
+        name = catalog.parts[-1].name
+        newest = catalog.newest()
         if newest is None:
             raise ObjectError(f"archive {name} is empty")
         if name in self._growing or before not in (None, newest):
@@ -179,7 +181,8 @@ class Bootstrap:
         another node has it. The same data directory may claim it again, after a crash or a lost response.
         """
         position = 0 if end.file is None else end.file.end_pos
-        bucket, name = catalog.bucket, f"{catalog.parts[0].name}/claim-{end.file_id}-{position}"
+        bucket = catalog.bucket
+        name = f"{catalog.parts[0].name}/claim-{end.file_id}-{position}"
         owner = f"disk {self._cluster.incarnation} ".encode()
         bucket.create(name, owner + f"of {self._cluster.name}".encode())
         time.sleep(_CLAIM_DELAY)
@@ -220,7 +223,8 @@ def _download_into(log: Log, catalog: ArchiveCatalog, last: int, report: Callabl
     while log.last_index < last:
         report(log.last_index)
         obj, entries = _download(catalog, log.last_index + 1)
-        view, wanted = memoryview(entries), []
+        view = memoryview(entries)
+        wanted = []
         for at, header in headers_in(entries):
             if log.last_index < header.index <= obj.last:
                 wanted.append(parse(view[at : at + header.size]))

@@ -141,10 +141,15 @@ class NodeBackend:
 
     def status(self) -> Status:
         """Return this node's view of the cluster, with only its own replicas."""
-        config, log, cluster = self.config, self.log, self.cluster
-        members, source = admin_status.members(cluster), self.ingest.status()
-        replicas, reasons = self.replicas(), [*self.unready_reasons()]
-        state, stats = log.state, log.stats()
+        config = self.config
+        log = self.log
+        cluster = self.cluster
+        members = admin_status.members(cluster)
+        source = self.ingest.status()
+        replicas = self.replicas()
+        reasons = [*self.unready_reasons()]
+        state = log.state
+        stats = log.stats()
         is_leader, leader = cluster.is_leader, cluster.leader  # once, so that the parts of the status agree
         outlook = self.failover.outlook() if is_leader else None
         certificates = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
@@ -214,17 +219,23 @@ class NodeBackend:
     def _archive_status(self) -> ArchiveStatus | None:
         if self.archive is None or self.archive_controller is None:
             return None
-        controller, stored, now = self.archive_controller, self.archive.state, time.time()
-        until, lag = None, None
+        controller = self.archive_controller
+        stored = self.archive.state
+        now = time.time()
+        until = None
+        lag = None
         if stored.recoverable is not None:
-            until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
-        error, gap = controller.last_error, controller.gap
+            until = controller.recoverable
+            lag = max(0.0, now - stored.recoverable - self.config.archive.interval)
+        error = controller.last_error
+        gap = controller.gap
         view = ArchiveStatus(self.config.archive.url, until, error, stored.objects, stored.bytes, lag, gap)
         view = replace(view, last_backup=stored.last_backup, last_backup_id=stored.last_backup_id or None)
         verified, latest = map(_verification_view, (stored.last_verified, stored.last_verification))
         view = replace(view, last_verified=verified, last_verification=latest)
         metadata = self.log.state.metadata
-        foreign, choices = undecided_archives(metadata), describe_choices(self.config, metadata)
+        foreign = undecided_archives(metadata)
+        choices = describe_choices(self.config, metadata)
         view = replace(view, foreign=foreign, awaits_source=metadata.awaits_source, choices=choices)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
@@ -261,7 +272,8 @@ class NodeBackend:
         return admin_status.replicas(self.known_replicas.disconnected_replicas(), self.reader, self.config.node.name)
 
     def counters(self) -> Counters:
-        source, connections = self.ingest.status(), self.supervisor.connections
+        source = self.ingest.status()
+        connections = self.supervisor.connections
         metadata = self.log.state.metadata
         gap_time = 0 if metadata.archive_gap is None else metadata.archive_gap.time
         return Counters(

@@ -97,7 +97,9 @@ class BinlogIndex:
     def list_files(self, selection: FileSelection = _ALL_FILES) -> list[Binlog]:
         """Return the selected files, oldest first. Raises CommandRejected."""
         reader = self._reader
-        state, since, deadline = reader.state(), reader.metadata().source.since_file, time.monotonic() + _LIST_TIMEOUT
+        state = reader.state()
+        since = reader.metadata().source.since_file
+        deadline = time.monotonic() + _LIST_TIMEOUT
         first = _first_selected(reader, selection)
         if first is None:
             return []
@@ -105,7 +107,8 @@ class BinlogIndex:
         later = dropwhile(lambda file: file.id < first.id, reader.files(first.start_index))
         # One more is read, because a file ends where the next one starts.
         files = list(takewhile(lambda file: file.id <= min(last + 1, state.file_id), later))
-        local, cache = reader.first_local_index, self._cache
+        local = reader.first_local_index
+        cache = self._cache
         missing = {file.id for file in files if file.start_index not in cache}
         known = self._known_start
         starts = {file.id: known[file.start_index] for file in files if file.start_index in known}
@@ -135,14 +138,17 @@ class BinlogIndex:
         }
         imports = imports_in(state.metadata)
         if files and (following := files[-1]).id > last:
-            summary, start = summaries.get(following.start_index, _Summary()), starts.get(following.id)
+            summary = summaries.get(following.start_index, _Summary())
+            start = starts.get(following.id)
             until = summary.first_time if start is None else start.starts
             imports = [each for each in imports if until is None or each.since.at // 1000 < until]
         return _with_gaps(listed, gaps, imports)
 
     def _read_local(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
         """Return the starts of `files` that can be read by the deadline, keyed by file id. Newer segments go first."""
-        local, starts, end = LocalFiles(self._reader), {}, len(files)
+        local = LocalFiles(self._reader)
+        starts = {}
+        end = len(files)
         while end and time.monotonic() < deadline:
             begin = end - 1
             with _logging_errors(files[begin]):
@@ -270,7 +276,9 @@ def _find_time(reader: LogReader, when: float) -> BinlogPosition:
     oldest = next(reader.files(), None)
     if oldest is None:
         raise _not_found("there is no binlog file yet")
-    state, second, begin = reader.state(), int(when), oldest.start_index
+    state = reader.state()
+    second = int(when)
+    begin = oldest.start_index
     file = _file_near(reader, oldest, second)
     # Transactions without GTIDs leave no trace in the purged set.
     follows_anonymous = state.metadata.gtids_after_anonymous is not None and split(oldest.source_name)[1] != 1
@@ -308,9 +316,11 @@ def _first_since(reader: LogReader, index: int, second: int, commit: int = 0) ->
 
 def _last_transaction(reader: LogReader, begin: int) -> _Found | None:
     """Return one of the log's last transactions, or None if it has none from entry `begin` on."""
-    index, step = reader.visible_index, 1
+    index = reader.visible_index
+    step = 1
     while (found := _first_since(reader, index, 0)) is None and index > begin:
-        index, step = max(begin, index - step), 2 * step
+        index = max(begin, index - step)
+        step = 2 * step
     return found
 
 
@@ -323,7 +333,10 @@ def _first_committed(reader: LogReader, begin: int, near: int, commit: int) -> _
         found = _first_since(reader, index, 0)
         return found is None or found.commit.reaches(commit)
 
-    low, high, step, end = near, near, 1, reader.visible_index
+    low = near
+    high = near
+    step = 1
+    end = reader.visible_index
     while low > begin and is_late(low):
         low, high, step = max(begin, low - step), low, 2 * step
     while high < end and not is_late(high):
@@ -347,7 +360,8 @@ def _file_near(reader: LogReader, oldest: FileInfo, second: int) -> FileInfo:
     low = oldest.id + bisect_left(
         closed, reader.first_local_index, key=lambda file_id: reader.file(file_id).start_index
     )
-    high, step = low, 1
+    high = low
+    step = 1
     while low > oldest.id and is_late(low):
         low, high, step = max(oldest.id, low - step), low, _GALLOP_FACTOR * step
     return reader.file(low + bisect_left(range(low + 1, high), True, key=is_late))

@@ -52,7 +52,8 @@ class CommandHandlers:
     # Routes about this node
 
     async def find(self, request: web.Request) -> web.Response:
-        when, gtid = request.query.get("time"), request.query.get("gtid")
+        when = request.query.get("time")
+        gtid = request.query.get("gtid")
         if (when is None) == (gtid is None):
             return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
         if when is not None and not (when.isdecimal() and len(when) <= 18):
@@ -185,7 +186,8 @@ class CommandHandlers:
         if outcome is None or not outcome.purged:
             return json_response(PurgeResult, PurgeResult(0, None, purged, held=0 if outcome is None else outcome.held))
         removed = list(itertools.takewhile(lambda file: file.name != outcome.oldest, files))
-        names, size = [file.name for file in removed], sum(file.size for file in removed)
+        names = [file.name for file in removed]
+        size = sum(file.size for file in removed)
         result = PurgeResult(outcome.purged, outcome.oldest, purged, held=outcome.held, names=names, bytes=size)
         response: dict[str, object] = adapter(PurgeResult).dump_python(result, mode="json")
         status = await self._queries.merged_status(request, local_only=False, disconnected=True)

@@ -144,7 +144,8 @@ class AdminCommands:
 
     def _details(self) -> SourceDetails:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
-        status, state = self._ingest.status(), self._log.state
+        status = self._ingest.status()
+        state = self._log.state
         view = source_view(status, state, is_leader=True)
         is_new_cause = view.commits_wait_for in (WaitsFor.SERVER, WaitsFor.TRANSACTION)
         if is_new_cause and self._cluster.members_without(STALL_CAUSES):
@@ -317,7 +318,8 @@ class AdminCommands:
     # -- this node
 
     def serving(self) -> Serving:
-        config, state = self._config, self._log.state
+        config = self._config
+        state = self._log.state
         nodes = node_addresses(self._cluster.members(), self._cluster.info_of, config.raft.isolation)
         if (own := replica_address(config)) is not None:
             nodes[own] = True

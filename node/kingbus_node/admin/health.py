@@ -183,7 +183,8 @@ def _foreign_archive_findings(status: Status) -> Iterator[Finding]:
 
 def _progress_findings(status: Status) -> Iterator[Finding]:
     """Yield the faults of a source that answers. `_waiting_commits` has those that may be the cluster's."""
-    source, may_promote = status.source, status.failover != "off" and status.next_failover is None
+    source = status.source
+    may_promote = status.failover != "off" and status.next_failover is None
     promote = f", or run {rewind_first(status.servers)}`kingbus source promote`" if may_promote else ""
     waited = f"none has finished on {source.endpoint} for {source.commit_stall_seconds or 0:.0f} s"
     if source.commits_wait_for is WaitsFor.DISK:
@@ -200,7 +201,8 @@ def _progress_findings(status: Status) -> Iterator[Finding]:
         yield Finding("commits are waiting inside the source, with no sign of a disk fault", waited, advice)
     for server in status.servers:
         if server.restarts >= CRASH_LOOP:
-            reason, advice = f"it {describe_restarts(server.restarts)}", f"Find the cause in its error log{promote}"
+            reason = f"it {describe_restarts(server.restarts)}"
+            advice = f"Find the cause in its error log{promote}"
             yield Finding(f"the source {server.server} keeps restarting", reason, advice)
 
 

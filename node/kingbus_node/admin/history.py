@@ -27,11 +27,13 @@ class History:
         if status.role != "leader":
             self._previous = None
             return
-        now, before = self._clock(), self._previous
+        now = self._clock()
+        before = self._previous
         self._previous = (now, counters, *commits)
         if before is None or now <= before[0]:
             return
-        seconds, committed = now - before[0], commits[0] - before[2]
+        seconds = now - before[0]
+        committed = commits[0] - before[2]
         self._samples.append(
             HistorySample(
                 time=round(now),

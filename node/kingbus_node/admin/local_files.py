@@ -112,7 +112,8 @@ def _executed_before(
         return None
     if isinstance(header, GtidSet):
         return first.union(header.common(last))
-    first, last = MariadbState.expect(first), MariadbState.expect(last)
+    first = MariadbState.expect(first)
+    last = MariadbState.expect(last)
     executed = first.copy()
     for gtid in header:
         known = first.last_sequence(gtid.domain, gtid.server)

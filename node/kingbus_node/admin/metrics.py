@@ -44,7 +44,9 @@ class Metrics(Collector):
         self._version = version
         self._node: NodeBackend | None = None
         # Unlike the histograms of `prometheus_client`, these take no locks.
-        self._commit, self._fsync, self._ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()
+        self._commit = LatencyHistogram()
+        self._fsync = LatencyHistogram()
+        self._ack = LatencyHistogram()
         registry.register(self)
         # Each takes seconds, from one thread at a time. `collect` describes them.
         self.observe_commit = self._commit.observe
@@ -185,7 +187,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     slow = [(member.name, member.slow is not None) for member in status.members if status.role == "leader"]
     yield _gauges("raft_member_slow", text, "member", slow)
 
-    source, states = status.source, get_args(StateName) if status.role == "leader" else ()
+    source = status.source
+    states = get_args(StateName) if status.role == "leader" else ()
     text = "1 for the current state of replication from the source. Leader only."
     yield _gauges("source_state", text, "state", [(name, name == source.state) for name in states])
     text = "1 while the source is refused because it has purged these GTIDs or never had them."

@@ -65,7 +65,8 @@ class Peers:
     async def _request(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
         if member.admin is None:
             return None
-        url, headers = member.admin.rstrip("/") + path, {HOP: self._node}
+        url = member.admin.rstrip("/") + path
+        headers = {HOP: self._node}
         for name in ("Authorization", USER_HEADER):
             if name in request.headers:
                 headers[name] = request.headers[name]
@@ -107,7 +108,8 @@ def merge_status(
     merged = dict(local)
     own = local["replicas"]
     replicas: list[object] = list(own) if isinstance(own, list) else []
-    failed, answers = list(unreachable), {local["node"]: local}
+    failed = list(unreachable)
+    answers = {local["node"]: local}
     reports: dict[object, object] = {local["node"]: local["verdict"]}
     is_deposed = False
     for name, (status, body) in responses.items():
@@ -126,7 +128,8 @@ def merge_status(
         merged["members"] = [
             member | {part: answers.get(member["name"], {}).get(part) for part in _MEMBER_FIELDS} for member in members
         ]
-    replicas, extra = _deduplicate(replicas), list[Finding]()
+    replicas = _deduplicate(replicas)
+    extra = list[Finding]()
     if blocked := [name for name, (_, body) in responses.items() if isinstance(body, dict) and body.get("blocked")]:
         extra.append(Finding("blocked, probably by a hung disk", advice="Check its disk", nodes=blocked))
     if leader is not None and leader in responses and responses[leader][0] == HTTPStatus.UNAUTHORIZED:
@@ -154,7 +157,8 @@ def _differing_failover(configs: Mapping[str, object]) -> Iterator[Finding]:
     known = {name: config for name, config in sorted(configs.items()) if isinstance(config, dict)}
     groups: dict[str, list[str]] = {}
     for name, config in known.items():
-        mode, servers = config["failover"], ", ".join(sorted(config["servers"]))
+        mode = config["failover"]
+        servers = ", ".join(sorted(config["servers"]))
         groups.setdefault(mode if mode == "off" else f"{mode} with {servers}", []).append(name)
     if len(groups) > 1 and min(config["age_seconds"] for config in known.values()) > _ROLLOUT:
         reason = "; ".join(f"{settings} on {', '.join(names)}" for settings, names in groups.items())
@@ -177,7 +181,8 @@ def _deduplicate(replicas: Sequence[object]) -> list[object]:
     """
     known = [replica for replica in replicas if isinstance(replica, dict)]
     connected = [replica for replica in known if replica.get("connected", True)]
-    online, latest = {replica["id"] for replica in connected}, dict[str, dict[str, object]]()
+    online = {replica["id"] for replica in connected}
+    latest = dict[str, dict[str, object]]()
     offline = (replica for replica in known if not replica.get("connected", True) and replica["id"] not in online)
     for replica in sorted(offline, key=lambda r: r["last_seen"]):
         earlier = latest.pop(replica["id"], replica)
@@ -194,7 +199,8 @@ def stranded_replicas(status: Mapping[str, object], purged: Sequence[Binlog]) ->
     """
     if not purged:
         return []
-    last, names = purged[-1], {file.name for file in purged}
+    last = purged[-1]
+    names = {file.name for file in purged}
     end = last.size + last.left_out - _MAX_ROTATE
 
     def needs(replica: Mapping[str, object]) -> bool:

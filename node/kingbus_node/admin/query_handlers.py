@@ -163,7 +163,8 @@ class QueryHandlers:
         return result
 
     async def kill_replica(self, request: web.Request) -> web.Response:
-        replica, forget = request.match_info["id"], "true" in map(request.query.get, ("forget", "away"))
+        replica = request.match_info["id"]
+        forget = "true" in map(request.query.get, ("forget", "away"))
         what = "disconnected" if forget else "connected"
         found = await asyncio.to_thread(self._node.forget_replica if forget else self._node.kill_replica, replica)
         silent: list[str] = []
@@ -185,7 +186,8 @@ class QueryHandlers:
     # Routes about this node
 
     async def binlogs(self, request: web.Request) -> web.Response:
-        query, numbers = request.query, dict[str, int]()
+        query = request.query
+        numbers = dict[str, int]()
         if sum(name in query for name in ("from", "time", "gtids")) > 1:
             return problem(HTTPStatus.BAD_REQUEST, "expected at most one of from, time and gtids")
         for name in ("time", "limit"):
@@ -197,7 +199,8 @@ class QueryHandlers:
         return json_response(list[Binlog], list(await asyncio.to_thread(self._node.binlogs, selection)))
 
     async def binlog(self, request: web.Request) -> web.StreamResponse:
-        name, start = request.match_info["name"], request.query.get("from", "4")
+        name = request.match_info["name"]
+        start = request.query.get("from", "4")
         if not start.isdecimal() or len(start) > 18:
             return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
         return await self._download(request, name, lambda: self._node.binlog(name, int(start)))

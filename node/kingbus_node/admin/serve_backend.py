@@ -69,7 +69,8 @@ class ServeBackend:
         """Return where pass-through sessions connect. Raises UnavailableError if a promotion may have been missed."""
         if (reason := self._lease.unready_reason()) is not None:
             raise UnavailableError(reason)
-        config, metadata = self._live.current, self._log.state.metadata
+        config = self._live.current
+        metadata = self._log.state.metadata
         writable = is_primary(config, metadata, str(first_endpoint(config, metadata)))
         return current_route(config, metadata, writable=writable)
 

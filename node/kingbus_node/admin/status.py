@@ -78,7 +78,8 @@ def admin_url(config: Config, listening: Address) -> str | None:
     """Return the admin API's URL for other nodes, or None if it listens on loopback and they are on other machines."""
     if config.admin.advertise is not None:
         return config.admin.advertise
-    host, known = listening.host, config.raft.advertise or config.raft.listen
+    host = listening.host
+    known = config.raft.advertise or config.raft.listen
     if host in ("0.0.0.0", "::"):
         host = "127.0.0.1" if known is None else known.host
     elif listening.is_loopback and known is not None and not known.is_loopback:
@@ -242,7 +243,8 @@ def _error_code(status: SourceStatus) -> int:
 
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
     """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `BinlogIndex.list_files`)."""
-    since, files = reader.metadata().source.since_file, list(reader.files(index))
+    since = reader.metadata().source.since_file
+    files = list(reader.files(index))
     return [binlog(file, since, files[-1].id) for file in files]
 
 

@@ -89,7 +89,8 @@ class AdminConnection:
     ) -> None:
         self._display = display or Display()
         self._urls = [url.rstrip("/") for url in urls]
-        self._token_file, self._ca_file = token_file, ca_file
+        self._token_file = token_file
+        self._ca_file = ca_file
         self._timeout = timeout
         self._unreachable: dict[str, Exception] = {}
         self._stale_nodes: dict[str, str] = {}
@@ -180,11 +181,14 @@ class AdminConnection:
             headers["Content-Type"] = "application/json"
         if self._token:
             headers["Authorization"] = authorization(self._token)
-        self._unreachable, self._stale_nodes, self.stale = {}, {}, ""
+        self._unreachable = {}
+        self._stale_nodes = {}
+        self.stale = ""
         timeout = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
         for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
-            connected, last = False, attempt == nodes
+            connected = False
+            last = attempt == nodes
             if last:
                 self._stale_nodes.pop(self._prefer(next(iter(self._stale_nodes))))
             with contextlib.ExitStack() as opened:

@@ -246,7 +246,8 @@ class BackupStore:
                 number -= count
             raise IndexError(number)
 
-        starts, missing = range(0, backup.objects, PAGE), 0
+        starts = range(0, backup.objects, PAGE)
+        missing = 0
         for start in {*starts[:1], *starts[-1:]} if quick else starts:
             tick()
             names = [*map(name, range(start, min(start + PAGE, backup.objects)))]

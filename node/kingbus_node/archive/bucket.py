@@ -75,7 +75,8 @@ class Bucket:
         self.url = settings.url or ""
         url = urlsplit(self.url)
         self._directory = Path(url.path) if url.scheme == "file" else None
-        self._scheme, self._endpoint = url.scheme, store_name(settings)
+        self._scheme = url.scheme
+        self._endpoint = store_name(settings)
         self._client = ReloadingFile(
             files_of(settings), lambda: create_store(settings), BucketError, "the archive's client", logger
         )
@@ -239,7 +240,8 @@ class Bucket:
 
         A batch is sent only after the previous one has succeeded. Of a batch that fails, any objects may remain.
         """
-        rest, count = iter(names), 0
+        rest = iter(names)
+        count = 0
         while batch := [*islice(rest, _DELETE_BATCH if self._directory is None else 1)]:
             self._remove_batch(batch)
             count += len(batch)

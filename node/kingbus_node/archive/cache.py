@@ -157,7 +157,8 @@ class ArchiveCache:
 
     def _free_space(self, wanted: int) -> bool:
         """Evict the least recently opened objects until `wanted` bytes fit. Return False if the disk is too full."""
-        used, files = wanted, []
+        used = wanted
+        files = []
         for first in list_segments(self.directory):
             with contextlib.suppress(FileNotFoundError):
                 found = log_path(self.directory, first).stat()
@@ -168,7 +169,8 @@ class ArchiveCache:
             if used <= self._limit and shortfall <= 0 and len(files) - removed < _MAX_OBJECTS:
                 break
             self._remove(first)
-            used, shortfall = used - size, shortfall - size
+            used = used - size
+            shortfall = shortfall - size
         return shortfall <= 0
 
     def _remove(self, first: int) -> None:

@@ -115,7 +115,9 @@ class ArchiveCatalog:
         """Return the last object seen before a place, and the first entry seen after it. An object without a verdict
         gets that of the next one, and `probes` of them in a row count as earlier.
         """
-        start, last, end = low, None, high + 1
+        start = low
+        last = None
+        end = high + 1
         while low <= high:
             middle = self.midpoint(low, high)
             if near_low:
@@ -128,7 +130,8 @@ class ArchiveCatalog:
                 obj = self.readable(index)
                 if obj is not None and (verdict := is_before(obj)) is not None:
                     if verdict:
-                        last, low = obj, obj.last + 1
+                        last = obj
+                        low = obj.last + 1
                     else:
                         end = max(low, obj.first)
                         high = min(middle, end) - 1
@@ -148,7 +151,8 @@ class ArchiveCatalog:
         """Yield the first indexes of the objects after entry `index` in its part, from cached listings if possible."""
         if (number := self._part_of(index)) < 0:
             return
-        listing, end = self._listings[number], self._end_of(number)
+        listing = self._listings[number]
+        end = self._end_of(number)
         while page := (cached := listing.cached_from(index)[1:]) or listing.list_after(index):
             yield from page[: bisect_right(page, end - 1)]
             if (index := page[-1]) >= end or (not cached and len(page) < PAGE):
@@ -178,7 +182,8 @@ class ArchiveCatalog:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
         if (number := self._part_of(index)) < 0:
             return None
-        part, data = self.parts[number].name, b""
+        part = self.parts[number].name
+        data = b""
         try:
             name = object_name(part, index)
             if index in self._listings[number].cached_from(index)[:1] and name not in self._cache:

@@ -115,7 +115,8 @@ class ArchiveController:
     @property
     def last_error(self) -> str:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
-        stored, url = self._log.state.metadata.archive, self._archive.url
+        stored = self._log.state.metadata.archive
+        url = self._archive.url
         conflict = stored is not None and stored.foreign == url
         stalled = (
             f"{url} is not responding: see the node's log"
@@ -172,7 +173,9 @@ class ArchiveController:
             self._update_recoverable()
         if is_leader and self._new_part(self._log.state.metadata):
             self._metadata.update(self._cluster.leader_term(), self._new_part, time.monotonic() + _TIMEOUT)
-        stored, report, url = self._log.state.metadata.archive, self._archive.state, self._archive.url
+        stored = self._log.state.metadata.archive
+        report = self._archive.state
+        url = self._archive.url
         if stored is not None:
             writes = is_leader and stored.cluster == self._cluster.cluster_id and stored.foreign is None
             if writes and report.conflict == stored.parts[-1].name:
@@ -188,8 +191,10 @@ class ArchiveController:
 
     def _update_recoverable(self) -> None:
         """Update `recoverable` from the source's time. Arrival times would mislead: the cluster may be hours behind."""
-        now, source = time.time(), self._source()
-        state, stored = self._log.state, self._archive.state.stored
+        now = time.time()
+        source = self._source()
+        state = self._log.state
+        stored = self._archive.state.stored
         if source.state is SourceState.CONNECTED and source.lag_seconds is not None:
             self._source_time = now - source.lag_seconds
         else:
@@ -259,7 +264,8 @@ class ArchiveController:
 
     def _missing_entry(self) -> int | None:
         """Return an index that the archive lacks but this node needs, for a reader or to list older files."""
-        state, known = self._log.state, CatalogueReader(self._log.directory)
+        state = self._log.state
+        known = CatalogueReader(self._log.directory)
         index = self._archive.state.missing or 0
         if state.oldest_file < known.first_id <= known.last_id:
             index = max(index, known.get(known.first_id).start_index)
@@ -285,7 +291,8 @@ class ArchiveController:
         objects, and administrators any. An object counts as missing after two consecutive checks.
         """
         state = self._log.state
-        first, oldest = state.first_index, state.oldest_file
+        first = state.first_index
+        oldest = state.oldest_file
         wanted = {item for item in (first, self._missed or 0, *self._lost) if first <= item < self._log.first_index}
         next_stored = {index: self._archive.oldest(index) or index for index in wanted}
         before, self._lost = self._lost, {index for index in wanted if next_stored[index] > index}
@@ -305,7 +312,8 @@ class ArchiveController:
 
     def _new_part(self, metadata: Metadata) -> Changes:
         """Return the metadata change that starts a new archive part, or an empty dict if none is needed."""
-        known, cluster = metadata.archive or StoredArchive(), self._cluster.cluster_id
+        known = metadata.archive or StoredArchive()
+        cluster = self._cluster.cluster_id
         if known.parts and known.cluster == cluster and known.foreign in (None, self._archive.url):
             return {}
         first = self._first_boundary()

@@ -70,7 +70,8 @@ class ExistingArchives(Background):
                 self._error = str(error)
             else:
                 is_new = names and not self._names
-                self._names, self._error = names, ""
+                self._names = names
+                self._error = ""
                 if is_new:
                     logger.info("%s", self.advice())
             self._listed.set()

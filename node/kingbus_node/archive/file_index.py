@@ -16,7 +16,8 @@ class FileIndex:
     """The binlog files that have ended by the archive's entry `last`. A `FileFinder`. Thread-safe."""
 
     def __init__(self, catalog: ArchiveCatalog, last: int) -> None:
-        self._catalog, self._last = catalog, last
+        self._catalog = catalog
+        self._last = last
         self._known: dict[int | str, FileInfo] = {}  # by id and by name
 
     def find_file(self, wanted: int | str, /) -> FileInfo | None:

@@ -90,7 +90,8 @@ class DirectoryListing(ObjectListing):
     def __init__(self, bucket: Bucket, directory: str, root: Path, following: Callable[[str], int | None]) -> None:
         """`following` returns the entry after the named object; None if that is unreadable."""
         super().__init__(bucket, directory)
-        self._root, self._following = root, following
+        self._root = root
+        self._following = following
         self._lock = threading.Lock()
         self._firsts = array("Q")
         self._modified = 0  # the directory's, before the last scan

@@ -32,8 +32,10 @@ class _Job:
     """Requests that give up together."""
 
     def __init__(self, patience: float, tick: Callable[[], None]) -> None:
-        self.patience, self.has_ended = patience, False
-        self._tick, self._thread = tick, threading.current_thread()
+        self.patience = patience
+        self.has_ended = False
+        self._tick = tick
+        self._thread = threading.current_thread()
 
     def tick(self) -> None:
         if threading.current_thread() is self._thread:
@@ -41,7 +43,8 @@ class _Job:
 
     def repeat(self, request: Callable[[], _T], error: OutageError) -> _T:
         """Repeat a request that has failed with `error`."""
-        deadline, backoff = time.monotonic() + self.patience, Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
+        deadline = time.monotonic() + self.patience
+        backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while self._pause(backoff.next()):
             try:
                 return request()

@@ -72,7 +72,8 @@ def entry_in(obj: ObjectMetadata, entries: bytes, position: FilePosition) -> Ent
     begins one there.
     """
     current = LogState.from_json(obj.snapshot).file
-    name, offset = "" if current is None else current.name, position.offset
+    name = "" if current is None else current.name
+    offset = position.offset
     for at, header in headers_in(entries):
         if header.kind != Kind.DATA or header.index > obj.last:
             continue
@@ -93,7 +94,8 @@ def find_entry(catalog: ArchiveCatalog, position: FilePosition, first: int, last
 
 def has_anchor(catalog: ArchiveCatalog, anchor: Anchor, since: LogState, until: LogState) -> bool:
     """Return whether the unbroken binlogs between two states are of an anchor's history. Raises StoreError."""
-    position, file = anchor.position, since.file
+    position = anchor.position
+    file = since.file
     first = file.start_index if file is not None and file.name == position.file else since.index + 1
     head = find_entry(catalog, FilePosition(position.file, FIRST_POSITION), first, until.index)
     if head is None or int(Events.gather(head.payload, head.packets).timestamp[0]) != anchor.created:

@@ -46,7 +46,8 @@ def restorable_ranges(
         tick()
         if obj.last >= last:
             return NO_END
-        reached, stop = obj, min(index for index in stops if index > obj.first)
+        reached = obj
+        stop = min(index for index in stops if index > obj.first)
         while (following := _last_alike(catalog, reached, is_open, stop)) is not None:
             reached = following
             tick()
@@ -81,7 +82,8 @@ def _unnumbered_gaps(catalog: ArchiveCatalog, first: int, last: int) -> Iterator
     def has_other_record(state: LogState) -> bool:
         return state.metadata.archive_gap != known
 
-    end, obj = end_state(catalog), catalog.readable(first)
+    end = end_state(catalog)
+    obj = catalog.readable(first)
     known = None if obj is None else LogState.from_json(obj.snapshot).metadata.archive_gap
     while has_other_record(end):
         first = catalog.bisect(has_other_record, first, end.index)

@@ -51,7 +51,8 @@ class _Archive(NamedTuple):
             return False
         if other.newest.last < self.parts[self.parts.index(other.parts[-1]) + 1].first:
             return True
-        ours, theirs = self.end.executed, other.end.position
+        ours = self.end.executed
+        theirs = other.end.position
         if isinstance(theirs, FilePosition):
             return self.end.metadata.reset_file == other.end.metadata.reset_file and has_position(self.end, theirs)
         return ours is not None and theirs is not None and ours.flavor is theirs.flavor and ours.covers(theirs)
@@ -66,7 +67,8 @@ def open_archive(
     """
     if settings.url is None:
         raise RestoreError("archive.url is not set in this configuration: see docs/tasks/set-up-the-archive.md")
-    bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
+    bucket = PatientBucket(settings)
+    keys = Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
     damage: ObjectError | None = None
@@ -83,7 +85,9 @@ def open_archive(
                 damage = damage or error
     cluster = own_cluster() if name is None and len(catalogs) > 1 else ""
     if cluster and (own := {part_name: item for part_name, item in found.items() if item.cluster == cluster}):
-        found, cold, damage = own, {}, None
+        found = own
+        cold = {}
+        damage = None
     if damage is not None:
         advice = ". Use --archive to choose another archive" if found else ""
         raise RestoreError(damage.with_advice + advice) from damage
@@ -137,7 +141,8 @@ def _latest(found: Mapping[str, _Archive]) -> list[str]:
 
 
 def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
-    name, newest = catalog.parts[0].name, catalog.newest()
+    name = catalog.parts[0].name
+    newest = catalog.newest()
     if newest is None:
         return None
     end = None

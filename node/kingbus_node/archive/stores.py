@@ -46,7 +46,8 @@ def create_store(settings: ArchiveSettings) -> Store:
         if not Path(url.path).is_dir():
             raise BucketError(f"archive.url {settings.url}: no such directory. Is its file system mounted?")
         return LocalStore(url.path)
-    bucket, prefix = url.netloc, url.path.strip("/") or None
+    bucket = url.netloc
+    prefix = url.path.strip("/") or None
     options: ClientConfig = {"allow_http": True, "connect_timeout": _CONNECT_TIMEOUT, "timeout": _TIMEOUT}
     if settings.tls.ca is not None:
         options["root_certificate"] = _read_ca(settings.tls.ca)

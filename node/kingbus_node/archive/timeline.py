@@ -63,7 +63,8 @@ def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
     """Find where the earliest restore can begin: the oldest readable object in which a binlog file can start. Return
     its first index, and whether an older object is in cold storage. Raises BucketError, ObjectError.
     """
-    first, newest = catalog.first_from(1), catalog.newest()
+    first = catalog.first_from(1)
+    newest = catalog.newest()
     if first is None or newest is None:
         return None, False
     cold = False
@@ -79,13 +80,15 @@ def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
         return None
 
     def first_readable(low: int) -> ObjectMetadata | None:
-        found, high = None, newest.last
+        found = None
+        high = newest.last
         while low <= high:
             middle = (low + high) // 2
             if (obj := readable(middle)) is None:
                 low = middle + 1
             else:
-                found, high = obj, obj.first - 1
+                found = obj
+                high = obj.first - 1
         return found
 
     oldest = readable(first) or first_readable(first) or newest

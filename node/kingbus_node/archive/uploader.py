@@ -198,7 +198,8 @@ class Uploader:
 
     def _resume_after(self, obj: ObjectMetadata) -> LogState | None:
         """Check an existing object against this log, and return the state after it; None while this log is behind."""
-        visible, now = self._watermark.visible_index, time.monotonic()
+        visible = self._watermark.visible_index
+        now = time.monotonic()
         if obj.last > visible:
             self._behind_since = self._behind_since or now
             if now - self._behind_since > _CATCH_UP_TIMEOUT:
@@ -245,11 +246,15 @@ class Uploader:
 
     def _gather(self, state: LogState, last: int) -> tuple[ObjectMetadata, bytearray]:
         """Collect the entries and metadata of the next object, and advance `state` past them."""
-        first, term, snapshot = state.index + 1, state.term, state.to_json()
-        data, files = bytearray(), list[FileInfo]()
+        first = state.index + 1
+        term = state.term
+        snapshot = state.to_json()
+        data = bytearray()
+        files = list[FileInfo]()
         while state.index < last:  # each round adds entries from one segment
             segment, record = self._segments.record(state.index + 1)
-            offset, size = int(record[0]["offset"]), int(entry_sizes(record)[0])
+            offset = int(record[0]["offset"])
+            size = int(entry_sizes(record)[0])
             space = MAX_OBJECT_BYTES - len(data)
             if size > space and data:
                 break  # the object is full

@@ -78,7 +78,9 @@ class BackupSurvey:
         this state of the log. `tick` is called between requests.
         """
         self.store = BackupStore(catalog.bucket, catalog.keys)
-        self._catalog, self._target, self._tick = catalog, target, tick
+        self._catalog = catalog
+        self._target = target
+        self._tick = tick
         self._archives = [part.name for part in catalog.parts]
         self._ranges = ranges or []
         self._first = NO_END if ranges is None else 1  # the entry from which `_ranges` are known
@@ -107,7 +109,8 @@ class BackupSurvey:
     @cached_property
     def _last(self) -> int:
         """The last entry that matters."""
-        target, end = self._target, self._end.index
+        target = self._target
+        end = self._end.index
         if target is None or target.index >= end:
             return end
         if not (imported := target.unlogged):
@@ -136,7 +139,8 @@ class BackupSurvey:
 
     def _file_start(self, backup: Backup) -> int:
         """Return the first entry of the binlog file in which the log reaches a backup, or an earlier entry."""
-        catalog, last = self._catalog, self._last
+        catalog = self._catalog
+        last = self._last
         if backup.ahead_from and backup.archive in self._archives:  # `_other_transactions` searches from there
             last = min(last, backup.ahead_from)
         catalog.readable(last)  # it is often the one, and a bisection begins with the objects that were read
@@ -187,7 +191,8 @@ def list_backups(
     """Return all backups, oldest first, or those with the ascending `ids`, with only their likeliest verifications.
     `ranges` saves the search for them. Raises StoreError, OSError.
     """
-    survey, found = BackupSurvey(catalog, ranges), []
+    survey = BackupSurvey(catalog, ranges)
+    found = []
     for backup_id in survey.store.ids() if ids is None else ids:
         try:
             backup = survey.store.get(backup_id)
@@ -225,7 +230,8 @@ def with_verifications(listed: ListedBackup, records: Sequence[VerificationRecor
 
 def _with_proof(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBackup:
     """Return `listed`, unless its position or its GTIDs mean something else in the archive."""
-    backup, binlogs = listed.backup, listed.range
+    backup = listed.backup
+    binlogs = listed.range
     if backup is None or binlogs is None:
         return listed
     try:
@@ -247,7 +253,8 @@ def _other_transactions(catalog: ArchiveCatalog, backup: Backup, binlogs: Range)
     A server that has lost or undone its last transactions numbers new ones like them. A backup cannot have a
     transaction that was committed after it was taken.
     """
-    since, gtids = binlogs.since.state, backup.at_most
+    since = binlogs.since.state
+    gtids = backup.at_most
     if not backup.ahead_from or all(part.name != backup.archive for part in catalog.parts):
         return ""  # the entries of another archive have other numbers
     first = backup.ahead_from
@@ -310,7 +317,8 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     def unusable(state: BackupState, problem: str) -> ListedBackup:
         return ListedBackup(backup.id, backup, state, problem)
 
-    least, most = backup.at_least, backup.at_most
+    least = backup.at_least
+    most = backup.at_most
     candidates = [item for item in ranges if item.until.state.flavor is backup.flavor]
     if is_own := backup.archive in archives:
         candidates = [item for item in candidates if item.since.state.metadata.reset_file == backup.history]

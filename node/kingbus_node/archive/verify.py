@@ -82,7 +82,8 @@ def walk_past_cold(
     on_cold: Callable[[str], None] | None = None,
 ) -> Iterator[tuple[ObjectMetadata, bytes] | str | ColdRun]:
     """Like `walk`, but yield one `ColdRun` for consecutive objects in cold storage. `on_cold` gets each one's URL."""
-    index, run = catalog.first_from(start), None
+    index = catalog.first_from(start)
+    run = None
     while index is not None:
         try:
             for found in walk(catalog, index, step):
@@ -280,7 +281,8 @@ def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> Point:
 
 
 def _describe_missing(begin: Point, end: Point) -> str:
-    first, last = begin.position, end.position
+    first = begin.position
+    last = end.position
     is_one_era = begin.state.metadata.gtids_after_anonymous == end.state.metadata.gtids_after_anonymous
     if isinstance(first, GtidSet) and isinstance(last, GtidSet) and is_one_era:
         what = str(last - first) or "no transaction"
@@ -290,7 +292,9 @@ def _describe_missing(begin: Point, end: Point) -> str:
 
 def replay(obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
     """Apply an object's entries to its initial state. Return the final state, or None and the problem."""
-    state, view, at = LogState.from_json(obj.snapshot), memoryview(entries), 0
+    state = LogState.from_json(obj.snapshot)
+    view = memoryview(entries)
+    at = 0
     while state.index < obj.last:
         header = parse_header(view, at)
         if isinstance(header, str):

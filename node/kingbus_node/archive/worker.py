@@ -146,7 +146,8 @@ class ArchiveWorker:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._writes and self._parts)
-                state, part = self._upload_state, self._parts[-1].name
+                state = self._upload_state
+                part = self._parts[-1].name
             self._upload(state, part)
 
     def _upload(self, state: ArchiveState, part: str) -> None:
@@ -167,7 +168,8 @@ class ArchiveWorker:
                 if uploader.stored is not None:
                     if state.error:
                         logger.info("archiving has resumed")
-                    state.error, state.corrupt = "", None
+                    state.error = ""
+                    state.corrupt = None
                     backoff.reset()
                 if (newest := uploader.newest) is not None:
                     state.recoverable = max((at / 1000 for _, at in newest.times if at), default=None)
@@ -211,16 +213,21 @@ class ArchiveWorker:
 
     def _check_loop(self) -> None:
         """Retry failed reads, and on the leader find out how far back the archive reaches."""
-        checked, due, index = self._upload_state, 0.0, None
+        checked = self._upload_state
+        due = 0.0
+        index = None
         while True:
             time.sleep(_REPORT_INTERVAL)
-            cache, state = self._cache, self._upload_state
+            cache = self._cache
+            state = self._upload_state
             if cache is None:
                 continue
             try:
                 cache.recheck()
                 if state is not checked:
-                    checked, due, index = state, 0.0, None
+                    checked = state
+                    due = 0.0
+                    index = None
                 if state.stored is not None and not state.error and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
@@ -235,14 +242,18 @@ class ArchiveWorker:
 
     def _backup_loop(self) -> None:
         """On the leader, find the backups and their verifications. That takes two listings, and each object once."""
-        checked, due = self._upload_state, 0.0
-        manifests, records = dict[str, Backup](), dict[str, VerificationRecord]()
+        checked = self._upload_state
+        due = 0.0
+        manifests = dict[str, Backup]()
+        records = dict[str, VerificationRecord]()
         while True:
             time.sleep(_REPORT_INTERVAL)
-            cache, state = self._cache, self._upload_state
+            cache = self._cache
+            state = self._upload_state
             if cache is None or not self._writes or (state is checked and time.monotonic() < due):
                 continue
-            checked, due = state, time.monotonic() + _BACKUP_INTERVALS * self._task.settings.interval
+            checked = state
+            due = time.monotonic() + _BACKUP_INTERVALS * self._task.settings.interval
             try:
                 backups = _backups(cache.catalog, manifests)
                 newest = backups[-1] if backups else None
@@ -277,7 +288,8 @@ class ArchiveWorker:
 
     def _state(self) -> ArchiveState:
         """Return the report. In the upload state, `recoverable` is only the commit time of the last archived entry."""
-        cache, state = self._cache, replace(self._upload_state)
+        cache = self._cache
+        state = replace(self._upload_state)
         if state.stored is None:
             state.recoverable = None
         elif state.stored >= self._watermark.visible_index:

@@ -51,7 +51,8 @@ class Statement(NamedTuple):
     @classmethod
     def read(cls, event: Reader) -> Statement:
         """Read one of `STATEMENT_EVENTS`, from its header up to its checksum. Raises BinlogError."""
-        header, post = event.read(HEADER_LENGTH), event.read(QUERY_HEADER)
+        header = event.read(HEADER_LENGTH)
+        post = event.read(QUERY_HEADER)
         if header[4] == EventType.EXECUTE_LOAD_QUERY:
             event.read(_LOAD_HEADER)
         variables = status_variables(event.read(int.from_bytes(post[11:], "little")), until=DATABASES)
@@ -215,7 +216,8 @@ class ChangeParser(Tokens):
             elif self.skip("{"):  # ODBC's { OJ … }
                 self.advance()
             else:
-                table, expect_name = self.name(), False
+                table = self.name()
+                expect_name = False
                 if self.token != "(":  # not JSON_TABLE(…) or LATERAL (…)
                     tables.append(table)
         return tables

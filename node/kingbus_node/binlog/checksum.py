@@ -40,7 +40,8 @@ def _bytes_to_start(register: int) -> bytes:
     zero = step(bytes(4))
     basis: dict[int, tuple[int, int]] = {}
     for bit in range(32):
-        value, combination = step((1 << bit).to_bytes(4, "little")) ^ zero, 1 << bit
+        value = step((1 << bit).to_bytes(4, "little")) ^ zero
+        combination = 1 << bit
         while value:
             high = value.bit_length()
             if high not in basis:
@@ -48,7 +49,8 @@ def _bytes_to_start(register: int) -> bytes:
                 break
             value ^= basis[high][0]
             combination ^= basis[high][1]
-    wanted, solution = zero ^ _START, 0
+    wanted = zero ^ _START
+    solution = 0
     while wanted:
         value, combination = basis[wanted.bit_length()]
         wanted ^= value
@@ -157,7 +159,8 @@ class BlockVerifier:
                     return corrupt_at
                 continue
             for i in range(low, high):
-                packet, length = int(at[i]), int(lengths[i])
+                packet = int(at[i])
+                length = int(lengths[i])
                 continues = int(packets[i]) >= CONTINUATION
                 body = view[packet + (PACKET_HEADER if continues else EVENT_AT) : packet + PACKET_HEADER + length]
                 if continues and self._partial_crc is None:

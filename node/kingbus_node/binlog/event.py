@@ -199,7 +199,8 @@ def commit_time(event: Buffer) -> float:
 
     A fast form of `Gtid.immediate_commit_timestamp`, for metrics. `event` must be valid, and may have trailing bytes.
     """
-    kind, size = event[4], int.from_bytes(event[9:13], "little")
+    kind = event[4]
+    size = int.from_bytes(event[9:13], "little")
     if kind in (_UNTAGGED_GTID, _ANONYMOUS_GTID) and size >= _COMMIT_TIME.stop + CHECKSUM_LENGTH:
         return (int.from_bytes(event[_COMMIT_TIME], "little") & ~(1 << 55)) / 1e6  # bit 55: another timestamp follows
     if kind == EventType.GTID_TAGGED:
@@ -372,7 +373,8 @@ class Heartbeat:
         header, body = _split_event(event, checksum, EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
         if header.type == EventType.HEARTBEAT:
             return cls(header, _text(body.rest()), header.log_pos)
-        name, position = "", header.log_pos
+        name = ""
+        position = header.log_pos
         while field := body.lenenc_int("field number"):
             value = body.read(body.lenenc_int("field length"), "field value")
             if field == 1:

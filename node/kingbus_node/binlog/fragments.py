@@ -37,7 +37,9 @@ class Fragments:
     def clear(self) -> None:
         if self._file is not None:
             self._file.close()
-        self._file, self._seen, self._total = None, 0, 0
+        self._file = None
+        self._seen = 0
+        self._total = 0
 
     def add(self, fragment: Reader, is_wanted: Callable[[bytes], bool]) -> LargeEvent | None:
         """Take in a fragment without its checksum. After the last, return the row event, which is valid until the next
@@ -59,7 +61,8 @@ class Fragments:
             if is_wanted(head):
                 self._file = tempfile.SpooledTemporaryFile(MAX_BUFFERED, prefix="kingbus-")  # noqa: SIM115
                 self._file.write(head)
-        self._seen, self._total = number, total
+        self._seen = number
+        self._total = total
         if self._file is None:
             return None
         for chunk in fragment.rest():

@@ -165,7 +165,9 @@ def _read_untagged(
 ) -> None:
     """Fill in `source` and `number` at `rows` from the untagged GTID events at the offsets `start`."""
     if not assigned.all():
-        start, rows, record = start[assigned], rows[assigned], record[assigned]
+        start = start[assigned]
+        rows = rows[assigned]
+        record = record[assigned]
     if not len(rows):
         return
     numbers = np.ascontiguousarray(record["number"])

@@ -350,11 +350,13 @@ class GtidSet(Gtids):
 
     def first_beyond(self, other: Gtids | None) -> Iterator[tuple[str, str]]:
         for (uuid, tag), numbers in self.beyond(other).sources():
-            name, (first, _) = format_uuid(uuid), next(iter(numbers))
+            name = format_uuid(uuid)
+            (first, _) = next(iter(numbers))
             yield name, f"{name}:{tag}:{first}" if tag else f"{name}:{first}"
 
     def written_by(self, server: str) -> GtidSet:
-        uuid, out = parse_uuid(server), GtidSet()
+        uuid = parse_uuid(server)
+        out = GtidSet()
         out._sources = {source: numbers.copy() for source, numbers in self._sources.items() if source[0] == uuid}
         return out
 

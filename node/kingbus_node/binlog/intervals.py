@@ -91,7 +91,8 @@ class Intervals:
         if bounds and start == bounds[-1]:  # the next transaction of the same source
             bounds[-1] = end
             return
-        low, high = bisect_left(bounds, start), bisect_right(bounds, end)
+        low = bisect_left(bounds, start)
+        high = bisect_right(bounds, end)
         bounds[low:high] = ([] if low & 1 else [start]) + ([] if high & 1 else [end])
 
     def update(self, other: Intervals) -> None:

@@ -67,9 +67,11 @@ class MappedTable:
 
     def renamed(self, name: TableName) -> MappedTable:
         """Return the description of the same images as rows of another table."""
-        rest, names = self.definition, b""
+        rest = self.definition
+        names = b""
         for data in (str(part).encode() for part in name):  # each has its length before it, and a zero byte after it
-            rest, names = rest[rest[0] + 2 :], names + b"%c%s\0" % (len(data), data)
+            rest = rest[rest[0] + 2 :]
+            names = names + b"%c%s\0" % (len(data), data)
         return replace(self, definition=names + rest, map=replace(self.map, name=name))
 
     def values(self, image: bytes) -> dict[int, bytes | None]:
@@ -78,7 +80,9 @@ class MappedTable:
 
     def image(self, values: Mapping[int, bytes | None]) -> bytes:
         """Join values into an image."""
-        columns, nulls, parts = self.columns, 0, []
+        columns = self.columns
+        nulls = 0
+        parts = []
         for number, (index, column) in enumerate(columns):
             value = values[index]
             if value is None:
@@ -209,7 +213,8 @@ def _inverse_rows(change: RowChange | RowRun) -> Sequence[bytes]:
 
 def joined(rows: Sequence[bytes], size: int) -> Iterator[bytes]:
     """Join consecutive items as long as they fit into `size` bytes. A larger one comes alone."""
-    offsets, first = [0, *accumulate(map(len, rows))], 0
+    offsets = [0, *accumulate(map(len, rows))]
+    first = 0
     while first < len(rows):
         end = max(first + 1, bisect_right(offsets, offsets[first] + size) - 1)
         yield b"".join(rows[first:end])

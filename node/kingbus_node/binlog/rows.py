@@ -178,7 +178,9 @@ class _Layouts(dict[bytes, _Layout]):
         self.bitmap_size = (len(columns) + 7) // 8
 
     def __missing__(self, bitmap: bytes) -> _Layout:
-        nulls, steps, fixed = int.from_bytes(bitmap, "little"), [], self.bitmap_size
+        nulls = int.from_bytes(bitmap, "little")
+        steps = []
+        fixed = self.bitmap_size
         for column in self._columns:
             if not nulls & 1:
                 fixed += column.size
@@ -222,7 +224,8 @@ class RowCounter:
         if code == _PARTIAL or not reader.at_end() or not any(image.bitmap_size for image in images):
             return None
         ends: list[int] = []
-        at, end = 0, len(data)
+        at = 0
+        end = len(data)
         try:
             while at < end:
                 for image in images:

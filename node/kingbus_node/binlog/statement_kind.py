@@ -47,7 +47,8 @@ def read_kind(tokens: Tokens) -> StatementKind:
         verb = tokens.find("UPDATE", "DELETE", "SELECT")
     if verb not in DEFINING:
         return StatementKind(verb)
-    replaces, is_temporary = tokens.skip("OR", "REPLACE"), tokens.skip("TEMPORARY")
+    replaces = tokens.skip("OR", "REPLACE")
+    is_temporary = tokens.skip("TEMPORARY")
     while (word := tokens.find("DEFINER", *_OBJECTS)) == "DEFINER":
         if tokens.skip("="):
             tokens.advance()  # the user, who may be called event

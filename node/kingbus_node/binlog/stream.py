@@ -44,7 +44,8 @@ class Reader:
             chunk = next(self._chunks, None)
             if chunk is None:
                 return True
-            self._data, self._at = chunk, 0
+            self._data = chunk
+            self._at = 0
         return False
 
     def chunks(self, count: int) -> Iterator[bytes]:
@@ -60,11 +61,13 @@ class Reader:
     def rest(self) -> Iterator[bytes]:
         """Yield all remaining bytes in pieces."""
         while not self.at_end():
-            piece, self._at = self._data[self._at :], len(self._data)
+            piece = self._data[self._at :]
+            self._at = len(self._data)
             yield piece
 
     def read(self, count: int) -> bytes:
-        at, end = self._at, self._at + count
+        at = self._at
+        end = self._at + count
         if not at <= end <= len(self._data):
             return b"".join(self.chunks(count))
         self._at = end
@@ -159,7 +162,9 @@ def _split(source: Reader) -> Iterator[EventBlock | LargeEvent]:
 def _event_bounds(data: bytes) -> list[int]:
     """Return 0 and the end of each whole event in `data`, up to the first that has an impossible size."""
     # Each offset depends on the previous one, so this loop cannot be vectorised. It ends by reading past the data.
-    unpack, at, bounds = _SIZE.unpack_from, 0, [0]
+    unpack = _SIZE.unpack_from
+    at = 0
+    bounds = [0]
     with suppress(struct.error):
         while True:
             (size,) = unpack(data, at)

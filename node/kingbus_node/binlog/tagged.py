@@ -129,7 +129,8 @@ class TaggedGtidReader:
         gtid, fields = _decode(memoryview(body))
         source = (gtid.uuid, gtid.tag)
         if _TAG in fields and body.startswith(_short_head(body)):
-            number, tag_field = fields[_NUMBER], fields[_TAG]
+            number = fields[_NUMBER]
+            tag_field = fields[_TAG]
             self._known[key] = (body[_HEAD : number.start + 1], body[tag_field.start : tag_field.stop], source)
         return source, gtid.number
 

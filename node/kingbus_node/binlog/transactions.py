@@ -231,8 +231,10 @@ class _Walk:
         self.abandoned_starts: list[int] = []
 
     def run(self, rows: list[int], kinds: list[int], events: Events) -> None:
-        state, start = self.state, self.open
-        started, ended = self.starts.append, self.ends.append
+        state = self.state
+        start = self.open
+        started = self.starts.append
+        ended = self.ends.append
         for row, kind in zip(rows, kinds, strict=True):
             action = _ACTIONS[state][kind]
             if action == _STAY:
@@ -241,15 +243,19 @@ class _Walk:
                 assert start is not None
                 started(start)
                 ended(row)
-                state, start = _NONE, None
+                state = _NONE
+                start = None
             elif action == _TO_BODY:
                 state = _BODY
             elif action == _OPEN_HEAD:
-                state, start = _HEAD, row
+                state = _HEAD
+                start = row
             elif action == _OPEN_BODY:
-                state, start = _BODY, row
+                state = _BODY
+                start = row
             elif action == _OPEN_SINGLE:
-                state, start = _SINGLE, row
+                state = _SINGLE
+                start = row
             elif action == _WHOLE:
                 started(row)
                 ended(row)
@@ -257,7 +263,8 @@ class _Walk:
                 assert start is not None
                 self.abandoned.append(row)
                 self.abandoned_starts.append(start)
-                state, start = _NONE, None
+                state = _NONE
+                start = None
             elif action == _NESTED:
                 raise BinlogError(
                     f"expected the end of the open transaction, found {type_name(int(events.type[row]))}",
@@ -265,7 +272,8 @@ class _Walk:
                 )
             else:
                 raise _misplaced_error(events, row)
-        self.state, self.open = state, start
+        self.state = state
+        self.open = start
 
 
 def _misplaced_error(events: Events, row: int) -> BinlogError:

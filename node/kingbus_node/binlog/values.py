@@ -179,7 +179,8 @@ def _decimal(data: bytes, precision: int, scale: int) -> str:
         raise BinlogError(f"expected a DECIMAL of {size} bytes, found {len(data)}")
     negative = not data[0] & 0x80
     bits = int.from_bytes(data, "big") ^ (1 << 8 * size - 1)
-    bits, number = ~bits if negative else bits, 0
+    bits = ~bits if negative else bits
+    number = 0
     for shift, mask, base in groups:
         number = number * base + (bits >> shift & mask)
     digits = str(number).zfill(scale + 1)
@@ -300,7 +301,8 @@ class _JsonDocument:
 
     def _container(self, start: int, width: int, *, has_keys: bool) -> Value:
         """Decode: the count, the size, an (offset, u16 length) for each key, and a (type, offset) for each value."""
-        count, keys = self._integer(start, width), start + 2 * width
+        count = self._integer(start, width)
+        keys = start + 2 * width
         entries = keys + count * (width + 2) if has_keys else keys
         values = []
         for at in range(entries, entries + count * (1 + width), 1 + width):

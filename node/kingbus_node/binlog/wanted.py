@@ -35,7 +35,8 @@ class WantedGtids(ABC):
 
 class WantedSet(WantedGtids):
     def __init__(self, text: str) -> None:
-        self._gtids, self._found = GtidSet.parse(text), GtidSet()
+        self._gtids = GtidSet.parse(text)
+        self._found = GtidSet()
 
     def __str__(self) -> str:
         return str(self._gtids - self._found)
@@ -70,7 +71,8 @@ class WantedRanges(WantedGtids):
         return str(MariadbGtid(*self._ranges[0][:3]))
 
     def are_outside(self, executed: str, purged: str) -> bool:
-        known, gone = MariadbState.parse(executed), MariadbState.parse(purged)
+        known = MariadbState.parse(executed)
+        gone = MariadbState.parse(purged)
         return any(
             known.newest(domain) is None or gone.reaches(MariadbGtid(domain, server, first))
             for domain, server, first, _ in self._ranges

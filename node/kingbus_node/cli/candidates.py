@@ -204,7 +204,8 @@ def retire_candidate(job: JobOptions, server: Address, form: Format) -> None:
     if result.work_left:
         sys.exit(WORK_LEFT)
     if not job.dry_run:
-        names, action = [str(one) for one in result.candidates], "retired" if result.was_listed else "unchanged"
+        names = [str(one) for one in result.candidates]
+        action = "retired" if result.was_listed else "unchanged"
         done = f"Retired {server}" if result.was_listed else f"{server} is no candidate"
         replica = " It remains a replica." if result.is_replica else ""
         print_result(

@@ -55,7 +55,8 @@ def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
         given: dict[str, Any] = {}
         for name in ("url", "token_file", "ca_file"):
             value = options.pop(name)
-            own, parent = context.get_parameter_source(name), root.get_parameter_source(name)
+            own = context.get_parameter_source(name)
+            parent = root.get_parameter_source(name)
             given[name] = root.params[name] if parent is _TYPED and own is not _TYPED else value
         client = AdminClient(_urls(given["url"]), given["token_file"], given["ca_file"], display=_Terminal())
         return context.invoke(command, client=client, **options)

@@ -121,7 +121,8 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
 def _report(found: Findings) -> Report:
     from kingbus_node.jobs.cluster_files.layout import flatten
 
-    report, keys = Report(), ["user", "has_password", "require_tls", "privileges", "query_as"]
+    report = Report()
+    keys = ["user", "has_password", "require_tls", "privileges", "query_as"]
     report.pairs({key: _format_value(value) for key, value in flatten(found.settings).items()})
     _add_table(report, keys, found.users)
     if changed := [
@@ -148,7 +149,8 @@ def _add_table(report: Report, keys: Sequence[str], users: Sequence[Document]) -
 def _access_report(tables: Sequence[Document]) -> Report:
     rows = []
     for access in tables:
-        exact, folded = access["case_sensitive"], access["case_insensitive"]
+        exact = access["case_sensitive"]
+        folded = access["case_insensitive"]
         cases = {"": exact}
         if exact["allowed"] != folded["allowed"]:
             cases = {" if lower_case_table_names is 0": exact, " if it is 1 or 2": folded}

@@ -13,7 +13,8 @@ from kingbus_node.util.gtid_text import normalize_gtids
 
 def subtract(a: str, b: str) -> str:
     """Return `a` minus `b`; for MariaDB, the GTIDs of `a` that are ahead of `b`. Raises UsageError."""
-    left, right = _parse(a), _parse(b)
+    left = _parse(a)
+    right = _parse(b)
     if left and right and left.flavor is not right.flavor:
         mysql = a if left.flavor is Flavor.MYSQL else b
         raise click.UsageError(f"{mysql!r} is a MySQL GTID set, and cannot be compared with a MariaDB one")

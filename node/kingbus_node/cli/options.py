@@ -90,7 +90,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
     name = "DURATION"
 
     def __init__(self, minimum: float = 0, maximum: float = math.inf) -> None:
-        self._minimum, self._maximum = minimum, maximum
+        self._minimum = minimum
+        self._maximum = maximum
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:

@@ -72,13 +72,16 @@ def as_json(value: object, *, indent: int | None = None) -> str:
 
 class _FittedTable:
     def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[str]], narrow: Sequence[Sequence[str]]) -> None:
-        self._columns, self._rows, self._narrow = columns, rows, narrow
+        self._columns = columns
+        self._rows = rows
+        self._narrow = narrow
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         rows = self._rows
         if self._narrow and self._width(self._columns, rows) > options.max_width:
             rows = self._narrow
-        shown, dropped = list(self._columns), list[str]()
+        shown = list(self._columns)
+        dropped = list[str]()
         droppable = [name for name in _DROP_ORDER if name in shown]
         for name in (*droppable, *(name for name in self._columns[:0:-1] if name not in droppable)):
             if self._width(shown, rows) <= options.max_width:
@@ -203,7 +206,8 @@ def size(value: int | None) -> str:
     """Format a number of bytes, such as ``1.5 GiB``."""
     if value is None:
         return "-"
-    amount, unit = float(value), "B"
+    amount = float(value)
+    unit = "B"
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if abs(amount) < 1024 or unit == "TiB":
             break

@@ -143,7 +143,8 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
     request = PrepareRequest(server, directory=job.directory, **options)
     with job.running(server) as context:
         result = preparation.prepare_source(context, request)
-        names, left = [str(one.address) for one in result.servers], list(result.work_left())
+        names = [str(one.address) for one in result.servers]
+        left = list(result.work_left())
         commands = [] if job.dry_run or result.awaits else list(_next_commands(result))
         heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
         lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
@@ -156,7 +157,8 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
     from kingbus_node.jobs.cluster_files import kubernetes
     from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
-    files, source = result.files, result.servers[0].address
+    files = result.files
+    source = result.servers[0].address
     to = () if files.directory == Path(DIRECTORY) else ("--to", files.directory)
     is_kubernetes = kubernetes.has_manifests(files.directory)
     spell = (FOR_PLUGIN if is_kubernetes and not spelling().is_plugin else spelling()).command

@@ -26,9 +26,11 @@ class Progress(Observer):
     def __init__(self, stop_signal: ShutdownSignal, *, dry_run: bool, again: str, script: bool) -> None:
         super().__init__(dry_run=dry_run)
         self.prints_script = dry_run and script
-        self._signal, self._again = stop_signal, again
+        self._signal = stop_signal
+        self._again = again
         self._is_terminal = sys.stderr.isatty()
-        self._what, self._done = "", 0
+        self._what = ""
+        self._done = 0
         self._first = (0.0, 0)  # when the step had first done something, and how much
         self._printed = 0.0
         self._server: Address | None = None  # the one whose statements were shown last

@@ -156,7 +156,8 @@ def restore(
         )
         from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
         from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
-    target, cache_dir = _target(until, until_gtid, before_gtid, until_position), cache_dir or old_dir
+    target = _target(until, until_gtid, before_gtid, until_position)
+    cache_dir = cache_dir or old_dir
     try:
         tables = parse_patterns(tables).include
     except ValueError as error:
@@ -253,7 +254,8 @@ class _ProgressReporter:
     """Prints the progress of each server that replicates from ``kingbus restore``, and any errors, when they change."""
 
     def __init__(self, recovery: Restore, *, err: bool) -> None:
-        self._restore, self._err = recovery, err
+        self._restore = recovery
+        self._err = err
         self._printed: dict[str, str] = {}
         self._first_index: dict[str, int] = {}  # the log index at which each server was first seen
 

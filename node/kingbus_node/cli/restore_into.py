@@ -33,7 +33,8 @@ def print_plan(server: Address, form: output.Format, plan: RestorePlan, restore:
 
 def print_restore(server: Address, form: output.Format, result: RestoreResult) -> None:
     """Print the result. Raises ClickException if rows keep a skipped change, unless the user accepts that."""
-    plan, kept = result.plan, result.kept
+    plan = result.plan
+    kept = result.kept
     if kept is None:
         outcome = ["This was a dry run: nothing was changed."]
     else:
@@ -51,7 +52,8 @@ def print_restore(server: Address, form: output.Format, result: RestoreResult) -
 
 
 def _fields(server: Address, result: RestoreResult) -> dict[str, object]:
-    plan, kept = result.plan, result.kept or KeptMistakes({}, (), {})
+    plan = result.plan
+    kept = result.kept or KeptMistakes({}, (), {})
     return {
         "server": str(server),
         "action": "unchanged" if plan.is_done else "restored",

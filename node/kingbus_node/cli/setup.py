@@ -95,7 +95,8 @@ def setup(
 def _describe(result: SetupResult) -> Iterator[str]:
     from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 
-    directory, hosts = result.directory, ", ".join(result.hosts)
+    directory = result.directory
+    hosts = ", ".join(result.hosts)
     yield from map(printable, result.notes)
     if not result.added:
         yield f"{directory} already has files for {hosts}. After a change, `kingbus config apply` is enough."
@@ -123,7 +124,8 @@ def _prompt_for_source(
     from kingbus_node.jobs.changes.setup import probe_source
     from kingbus_node.jobs.cluster_files.setup.hosts import SetupError
 
-    address, account = source, user
+    address = source
+    account = user
     for retries in (2, 1, 0):
         try:
             address = source or ask("Source, as HOST:PORT", default=address)

@@ -91,7 +91,8 @@ def _settings_options(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def wrapped(*arguments: object, **others: Any) -> None:  # noqa: ANN401
         given = {name: others.pop(name) for name in ("user", "flavor", "server_id", "semi_sync", "start")}
-        compression, tls_mode = others.pop("compression"), others.pop("tls_mode")
+        compression = others.pop("compression")
+        tls_mode = others.pop("tls_mode")
         retry = {name: others.pop(f"retry_{name}") for name in ("initial", "max")}
         given |= {
             "compression": None if compression is None else [item.strip() for item in compression.split(",")],
@@ -266,7 +267,8 @@ def promote_source(
     if not print_sql:
         show(client.last_json, form, _promotion_report(result))
     if result.already_done:
-        new, old = text(result.to), text(result.former)
+        new = text(result.to)
+        old = text(result.former)
         advice = "To promote again, name a server." if server is None else "It is the source."
         click.echo(f"Nothing was changed: {new} has already replaced {old}. {advice}", err=True)
     elif print_sql:
@@ -336,7 +338,8 @@ def _promotion_report(result: PromotionResult) -> Report:
 
 
 def _report(details: SourceDetails) -> Report:
-    settings, status = details.settings, details.status
+    settings = details.settings
+    status = details.status
     semi_sync = "allowed" if settings.semi_sync else "disabled"
     report = Report().pairs(
         {

@@ -48,7 +48,8 @@ def list_errant(client: AdminClient, form: Format) -> None:
 def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | None) -> None:
     """Download saved errant transactions as a binlog file, which `mysqlbinlog --verbose` reads."""
     with client.download_errant(file_id) as read:
-        path, digest = path or Path(f"errant-{file_id}.binlog"), hashlib.sha256()
+        path = path or Path(f"errant-{file_id}.binlog")
+        digest = hashlib.sha256()
         try:
             with whole_file(path, replace=path.is_file() and _has_id(path, file_id)) as file:
                 for chunk in iter(partial(read, _CHUNK), b""):

@@ -96,7 +96,8 @@ def rejoin_source(
         with needs_node_extra():
             from kingbus_node.jobs.copies.inputs import read_account
             from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
-        address, started = ServerAddress().convert(server, None, None), time.monotonic()
+        address = ServerAddress().convert(server, None, None)
+        started = time.monotonic()
         with job.running(address) as context:
             account = None if user is None or password_file is None else read_account(user, password_file)
             outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))

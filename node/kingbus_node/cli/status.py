@@ -124,7 +124,9 @@ def _view(client: AdminClient) -> RenderableType:
 
 
 def report(status: Status) -> Report:
-    source, archive, health = status.source, status.archive, HealthLines(status.verdict)
+    source = status.source
+    archive = status.archive
+    health = HealthLines(status.verdict)
     result = Report().pairs(
         {
             "Cluster": health.headline,
@@ -313,7 +315,8 @@ def _format_ready(status: Status, health: HealthLines) -> str:
 
 
 def _format_copying(copying: CopyProgress) -> str:
-    done, total = copying.done_bytes, copying.total_bytes
+    done = copying.done_bytes
+    total = copying.total_bytes
     share = f" ({100 * done // total} %)" if total else ""
     return f"{size(done)} of {size(total)}{share} of the log from {text(copying.peer)}"
 

@@ -121,7 +121,8 @@ def _local_timestamp(found: datetime, *, may_be_future: bool) -> float:
 
 def _timestamp(found: datetime) -> float:
     """Return `found` as a Unix time. Raises `_AmbiguousError` in the hour that repeats when clocks are set back."""
-    first, second = found.replace(fold=0), found.replace(fold=1)
+    first = found.replace(fold=0)
+    second = found.replace(fold=1)
     if first.timestamp() < second.timestamp():
         earlier, later = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
         raise _AmbiguousError(

@@ -57,7 +57,8 @@ def spelling() -> Spelling:
         return _plugin_spelling(words)
     if context is None or "KUBERNETES_SERVICE_HOST" in os.environ:  # the reader of a pod's log lacks its files
         return Spelling()
-    root, typed = context.find_root(), context.meta.get(__name__, ())
+    root = context.find_root()
+    typed = context.meta.get(__name__, ())
 
     def cluster_options(suggestion: Suggestion) -> list[str]:
         if suggestion.words[0] in _FOR_ANOTHER_NODE:
@@ -90,7 +91,8 @@ def _missing_options(typed: Sequence[str], options: Sequence[Sequence[str]], pre
     """Return the typed options, with their values, that are not in `present`. Each option is given by its names."""
     given = set(map(_option_name, present))
     names = {name for option in options if given.isdisjoint(option) for name in option}
-    words, found = iter(typed), []
+    words = iter(typed)
+    found = []
     for word in words:
         if word in names:
             found += [word, next(words, "")]

@@ -35,7 +35,8 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
     steps of a rolling restart. `source` waits until the leader is connected to the source. Both ignore other problems,
     such as a failover candidate that is down. After the timeout, the command says what is missing and exits with 1.
     """
-    committed, obstacle = None, ""
+    committed = None
+    obstacle = ""
     for _ in polling(timeout, _INTERVAL):
         try:
             status = client.status()

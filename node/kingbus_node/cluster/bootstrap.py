@@ -47,9 +47,12 @@ class Bootstrapper:
     def __init__(
         self, loop: Loop, journal: Journal, terms: LeaderTermTracker, membership: Membership, listens_at: Address
     ) -> None:
-        self._call, self._journal = loop.call, journal
-        self._name, self._own_cluster = loop.name, loop.options.own_cluster
-        self._terms, self._membership = terms, membership
+        self._call = loop.call
+        self._journal = journal
+        self._name = loop.name
+        self._own_cluster = loop.options.own_cluster
+        self._terms = terms
+        self._membership = membership
         # On loopback no attempt is left pending: a connection is accepted or refused at once.
         direct = listens_at.is_loopback and loop.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
@@ -66,7 +69,8 @@ class Bootstrapper:
         :param voters: the number of voters to wait for before reading from the source
         """
         status = self._terms.status
-        identity, expected = status.identity, status.configuration.expected_voters
+        identity = status.identity
+        expected = status.configuration.expected_voters
         self._check_incarnation(incarnation)
         if identity.admitted and (cluster_id == identity.cluster or (cluster_id is None and expected > voters)):
             self._membership.lower_expected_voters(voters, deadline)
@@ -132,7 +136,8 @@ class Bootstrapper:
 
 def migrate_cluster_id(log: Log, journal: Journal) -> None:
     """Copy the cluster id into the identity file. Release 0.1.0 kept it only in the log."""
-    identity, known = journal.identity(), log.state.metadata.cluster_uuid
+    identity = journal.identity()
+    known = log.state.metadata.cluster_uuid
     if not identity.cluster and not identity.outdated and known:
         journal.save_identity(replace(identity, cluster=known))
 
@@ -158,7 +163,8 @@ def run_standalone(raft: Raft, name: str) -> None:
     """Run a node without ``raft.listen`` as a single-node cluster. Raises RaftError if it belongs to a larger one."""
     if raft.data_dir.is_new:
         raft.bootstrap(str(uuid.uuid4()), name, 1, time.monotonic())
-    members, identity = raft.configuration.members, raft.data_dir.identity
+    members = raft.configuration.members
+    identity = raft.data_dir.identity
     if identity.outdated and not identity.cluster and {member.address for member in members} <= {raft.address}:
         # The identity file was lost, but the log has never had another member.
         raft.force_new_cluster(str(uuid.uuid4()), name, time.monotonic())

@@ -98,7 +98,8 @@ class Cluster:
             logger.warning("this node cannot be leader: %s", raft.suspended)
         if listening is None:
             run_standalone(raft, name)
-        self._journal, self._settings = journal, settings
+        self._journal = journal
+        self._settings = settings
 
         self._inbox = inbox = Inbox()
         self._terms = terms = LeaderTermTracker(raft, inbox, log.commit_index, options.max_in_flight, self._not_leader)

@@ -103,13 +103,17 @@ class Driver:
     def attach(self, feed: Feed, leader_term: LeaderTerm) -> None:
         """Drive `feed` until it is detached, asks to be dropped, or the leader term ends."""
         self.detach(self.feed)
-        self.feed, self._feed_term, self._acknowledged = feed, leader_term, 0
+        self.feed = feed
+        self._feed_term = leader_term
+        self._acknowledged = 0
         self.feed_readable = True  # TLS and compression may hold data that the socket does not show
 
     def detach(self, feed: Feed | None) -> None:
         """Drop `feed`, unless it was dropped already."""
         if feed is not None and feed is self.feed:
-            self.feed, self.feed_readable, self._announce_at = None, False, 0.0
+            self.feed = None
+            self.feed_readable = False
+            self._announce_at = 0.0
             feed.dropped()
 
     # Actions
@@ -120,12 +124,14 @@ class Driver:
         if self.feed is not None and (raft.durable_index > self._acknowledged or raft.leadership is None):
             self._acknowledge(self.feed, now)
         if self.feed is not None and self.feed_readable and self._acknowledged >= raft.storage.last_index:
-            self.feed_readable, self._announce_at = False, 0.0
+            self.feed_readable = False
+            self._announce_at = 0.0
             self._busy = now - self._acknowledged_at < BUSY_SECONDS
             if not self.feed.pull(self._offer):
                 self.detach(self.feed)
         self._terms.refresh()  # listeners hear of a lost leadership before another leader's entries are published
-        must_sync, must_publish = raft.needs_sync, raft.commit_index > self._terms.commit_index
+        must_sync = raft.needs_sync
+        must_publish = raft.commit_index > self._terms.commit_index
         if must_sync:  # the new entries come before the readers of the old ones
             self._send(now)
             raft.sync_started()
@@ -143,7 +149,8 @@ class Driver:
         if index is None or (index > self._acknowledged and not feed.committed(index)):
             self.detach(feed)
         elif index > self._acknowledged:
-            self._acknowledged, self._acknowledged_at = index, now
+            self._acknowledged = index
+            self._acknowledged_at = now
             self._announce_at = now + BUSY_SECONDS if self._busy else 0.0
 
     def _acknowledgeable_index(self) -> int | None:
@@ -169,7 +176,8 @@ class Driver:
             self._host.send(messages)
 
     def _publish(self) -> None:
-        readable, visible = min(self.raft.commit_index, self.raft.durable_index), self._terms.commit_index
+        readable = min(self.raft.commit_index, self.raft.durable_index)
+        visible = self._terms.commit_index
         if readable > visible:
             self._published = min(readable, max(self._published, visible) + _PUBLISH_SLICE)
             index = min(readable, self._host.publish(self._published))  # an installed snapshot is visible as a whole

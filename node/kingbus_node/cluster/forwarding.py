@@ -196,7 +196,8 @@ class _LeaderChanged:
     """A callable that returns True once another node has been leader for a while, to stop waiting for a hung one."""
 
     def __init__(self, cluster: Cluster, leader: str) -> None:
-        self._cluster, self._leader = cluster, leader
+        self._cluster = cluster
+        self._leader = leader
         self._since: float | None = None
 
     def __call__(self) -> bool:

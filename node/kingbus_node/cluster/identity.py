@@ -52,7 +52,8 @@ def load_identity(directory: Path, *, holds_log: bool) -> Identity:
     if crc32(data[_CRC_START:]) != crc:
         raise CorruptLogError(path, 0, "it does not match its checksum")
     try:
-        at, cluster = _FIXED.size, ""
+        at = _FIXED.size
+        cluster = ""
         if version > 1:
             (length,) = _LENGTH.unpack_from(data, at)
             at += _LENGTH.size + length

@@ -57,7 +57,10 @@ class LocalEntry(Entry):
     def __init__(self, encoded: Encoded) -> None:
         header = encoded.header
         self.encoded = encoded
-        self.index, self.term, self.kind, self.size = header.index, header.term, _KINDS[header.kind], header.size
+        self.index = header.index
+        self.term = header.term
+        self.kind = _KINDS[header.kind]
+        self.size = header.size
 
     @property
     def parts(self) -> tuple[Buffer, ...]:  # type: ignore[override]
@@ -146,7 +149,8 @@ class Journal:
 
     def check_free_space(self, size: int) -> None:
         """Raise LogFullError if `size` more bytes would leave less than the minimum free."""
-        free, minimum = self._space.free_bytes(), self._space.min_free_bytes
+        free = self._space.free_bytes()
+        minimum = self._space.min_free_bytes
         if free - size < minimum:
             raise LogFullError(
                 f"no space to copy {size} bytes: {free} are free, and storage.min_free_bytes is {minimum}"
@@ -166,7 +170,8 @@ class Journal:
 
     def last_at_most(self, index: int, term: int) -> int:
         """Return the last index up to `index` whose term is at most `term`, by binary search: terms never decrease."""
-        low, high = self.first_index - 1, min(index, self.last_index)
+        low = self.first_index - 1
+        high = min(index, self.last_index)
         if high >= self._last_term_start:
             if self._last_term <= term:
                 return max(low, high)
@@ -185,7 +190,8 @@ class Journal:
         The last read is cached, because followers that keep up need the same entries in turn. A follower in the middle
         of the cached range gets only the rest of it, and is then in step with the other.
         """
-        proposed, cached = self._proposed, self._last_read
+        proposed = self._proposed
+        cached = self._last_read
         if proposed is not None and proposed[0].index == index:
             return proposed
         if cached is not None and cached[1] == max_bytes and cached[0] <= index < cached[0] + len(cached[2]):
@@ -382,7 +388,8 @@ def _to_stored_entry(entry: Entry) -> Encoded:
 
 def _to_raft_entries(file: FileHandle, places: Sequence[EntryLocation]) -> Sequence[Entry]:
     """Return Raft entries for stored entries that are contiguous in `file`."""
-    start, end = places[0].offset, places[-1].offset + places[-1].size
+    start = places[0].offset
+    end = places[-1].offset + places[-1].size
     if end - start > _MAX_BUFFERED_READ:
         return [Entry(p.index, p.term, _KINDS[p.kind], (FileSlice(file, p.offset, p.size),), p.size) for p in places]
     view = memoryview(bytes(FileSlice(file, start, end - start)))

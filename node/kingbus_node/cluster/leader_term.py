@@ -64,7 +64,8 @@ class LeaderTerm:
     def __init__(self, terms: LeaderTermTracker, owner: Owner, raft: Raft, leadership: Leadership) -> None:
         self.term = raft.term
         self.ended = False
-        self._terms, self._owner = terms, owner
+        self._terms = terms
+        self._owner = owner
         self._raft, self._leadership = raft, leadership  # only for code that runs in the owner
         self._committed_at_end = 0
         self._in_flight = 0
@@ -226,7 +227,8 @@ class LeaderTerm:
             self._terms.refresh()  # the next request may look up a member in the status
             return index
 
-        retry_until, version = min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS), self._terms.version
+        retry_until = min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS)
+        version = self._terms.version
         while not isinstance(index := self._owner.call(propose), int):
             self._await_change(version, retry_until if isinstance(index, QuorumLossError) else deadline, index)
             version = self._terms.version
@@ -270,7 +272,8 @@ class LeaderTermTracker:
         max_in_flight: int,
         not_leader_error: Callable[[], NotLeaderError],
     ) -> None:
-        self._raft, self._owner = raft, owner
+        self._raft = raft
+        self._owner = owner
         self.status = RaftStatus.of(raft)
         self.max_in_flight = max_in_flight
         self.not_leader_error = not_leader_error
@@ -299,7 +302,8 @@ class LeaderTermTracker:
     def refresh(self) -> None:
         """Update this state from the core, and notify the term listeners."""
         raft = self._raft
-        leadership, configured_at = raft.leadership, raft.configuration_index
+        leadership = raft.leadership
+        configured_at = raft.configuration_index
         target = None if leadership is None else leadership.transfer_target
         is_ready = leadership is not None and self.commit_index >= leadership.noop_index
         # The inputs of `RaftStatus` too. This runs for every commit, so it reads attributes and calls nothing.

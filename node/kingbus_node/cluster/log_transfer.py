@@ -245,7 +245,8 @@ class Copier:
         )
         with contextlib.suppress(RuntimeError):  # thread limit; the next message tries again
             clearing.start()
-            self._has_leftovers, self._clearing = False, clearing
+            self._has_leftovers = False
+            self._clearing = clearing
 
     def _start(self, peer: str) -> bool:
         if time.monotonic() < self._not_before or (self._clearing is not None and self._clearing.is_alive()):
@@ -302,10 +303,13 @@ class Copier:
     def _fetch(
         self, receiver: SegmentReceiver, connection: socket.socket, responses: BinaryIO, peer: str
     ) -> StagedLog | None:
-        done, total = receiver.done_bytes, receiver.total_bytes
+        done = receiver.done_bytes
+        total = receiver.total_bytes
         self.progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_free_space(total - done)
-        started, before, logged = time.monotonic(), done, time.monotonic()
+        started = time.monotonic()
+        before = done
+        logged = time.monotonic()
         while (needed := receiver.next()) is not None:
             for count in _read(connection, responses, receiver, *needed):
                 if self._stopping.is_set() or self._abandoned.is_set():

@@ -77,7 +77,10 @@ class Loop:
         on_commit: Callable[[float], None],
     ) -> None:
         self._raft = raft
-        self.address, self.inbox, self.name, self.options = raft.address, inbox, name, options
+        self.address = raft.address
+        self.inbox = inbox
+        self.name = name
+        self.options = options
         self.peers = Peers(self._raft, transport, journal.report_corruption)
         self.send = self.peers.send
         self.publish = journal.commit
@@ -86,8 +89,11 @@ class Loop:
         self.copier = Copier(log, journal, transport.open_stream, on_copied, min_entries=options.copy_behind)
         self.on_corrupt_entries: Callable[[str, int], None]
         """Notifies a peer that its entries from an index on arrived corrupt, which only this node has seen."""
-        self._log, self._journal, self._terms = log, journal, terms
-        self._on_sync, self._on_commit = on_sync, on_commit
+        self._log = log
+        self._journal = journal
+        self._terms = terms
+        self._on_sync = on_sync
+        self._on_commit = on_commit
         self._driver = Driver(self._raft, terms, self, Draft)
         self._suspend_reason: str | None = None
         self._running = True
@@ -129,7 +135,9 @@ class Loop:
 
     def _is_overdue(self) -> bool:
         """Return whether this round has lasted so long that the other voters go on without this node. Thread-safe."""
-        status, sync_start, now = self._terms.status, self._sync_start, time.monotonic()
+        status = self._terms.status
+        sync_start = self._sync_start
+        now = time.monotonic()
         limit = max(_OVERDUE_SECONDS, status.election_timeout)
         if status.transfer_target is not None and sync_start is not None and now - sync_start > _OVERDUE_SECONDS / 2:
             limit = _OVERDUE_SECONDS / 4  # it hands over with a hung disk, and cannot store its successor's term
@@ -149,7 +157,8 @@ class Loop:
 
     def suspend(self, reason: str | None) -> None:
         """See ``Cluster.suspend``."""
-        self._suspend_reason, self._next_ping = reason, 0.0
+        self._suspend_reason = reason
+        self._next_ping = 0.0
 
     def _end_sync(self) -> None:
         self._sync_start = None
@@ -217,7 +226,9 @@ class Loop:
 
     def _take_input(self) -> None:
         """Wait for sockets or the next deadline, and pass what has happened to the driver."""
-        driver, peers, poll = self._driver, self.peers, self.peers.poll
+        driver = self._driver
+        peers = self.peers
+        poll = self.peers.poll
         wanted = -1 if driver.feed is None or driver.feed_readable else self._feed_fd
         if wanted != self._polled_feed:  # a socket that is not read would end every poll at once
             if self._polled_feed >= 0:
@@ -298,7 +309,8 @@ class Loop:
         self.peers.dial_members()
         self._log.flush_mark()
         self._journal.check_space()
-        syncs, commits = self._syncer.seconds, self._terms.commit_seconds
+        syncs = self._syncer.seconds
+        commits = self._terms.commit_seconds
         while syncs:
             self._on_sync(seconds := syncs.popleft())
             self._meter.record_sync(seconds)
@@ -313,7 +325,8 @@ class Loop:
 
     def _reason_not_to_lead(self, now: float) -> str | None:
         """Return a reason if the disk is full or hangs, or its data is corrupt or belongs to another cluster."""
-        raft, journal = self._raft, self._journal
+        raft = self._raft
+        journal = self._journal
         reason = cluster_mismatch(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         reason = reason or journal.unwritable_reason or journal.corrupt_tail_reason
         if reason is None and self._sync_start is not None and len(raft.configuration.voters) > 1:

@@ -57,7 +57,9 @@ class MemberTable:
     """Looks up the members' names, addresses and status, in the Raft configuration and the peers' greetings."""
 
     def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
-        self._loop, self._peers, self._terms = loop, loop.peers, terms
+        self._loop = loop
+        self._peers = loop.peers
+        self._terms = terms
 
     # `Cluster` documents these methods
 
@@ -78,9 +80,12 @@ class MemberTable:
         return self._loop.call(self._waiting_for)
 
     def _waiting_for(self, raft: Raft) -> str:
-        links, greetings = self._peers.links, self._peers.greetings
-        data_dir, configuration = raft.data_dir, raft.configuration
-        member, assigned = configuration.get(raft.address), self._loop.options.own_cluster
+        links = self._peers.links
+        greetings = self._peers.greetings
+        data_dir = raft.data_dir
+        configuration = raft.configuration
+        member = configuration.get(raft.address)
+        assigned = self._loop.options.own_cluster
         if data_dir.is_new and assigned is not None:
             return waiting_message(assigned)
         claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)

@@ -23,8 +23,11 @@ class Membership:
     def __init__(
         self, loop: Loop, terms: LeaderTermTracker, table: MemberTable, transport: Transport, *, listens: bool
     ) -> None:
-        self._loop, self._terms = loop, terms
-        self._table, self._transport, self._listens = table, transport, listens
+        self._loop = loop
+        self._terms = terms
+        self._table = table
+        self._transport = transport
+        self._listens = listens
 
     def add(self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float) -> None:
         """Add a member, and return once the change is committed. Raises ValueError for an invalid `address`.
@@ -88,7 +91,8 @@ class Membership:
 
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
-        leader_term, terms = self._terms.leader_term(), self._terms
+        leader_term = self._terms.leader_term()
+        terms = self._terms
         address = None if name is None else self._require_address(name)
         if address == self._loop.address:  # a repeated command
             return self._loop.name

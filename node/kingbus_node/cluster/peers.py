@@ -56,7 +56,9 @@ class Peers:
     def add(self, connected: NewLink) -> None:
         """Start using a new link, unless this node has changed since it sent its greeting."""
         self.reconnect_if_changed()
-        address, hello, now = connected.peer.sender, connected.peer, time.monotonic()
+        address = connected.peer.sender
+        hello = connected.peer
+        now = time.monotonic()
         if self._closed or (connected.local.incarnation, connected.local.cluster) != self._label:
             connected.close()
             self._transport.link_closed(address, connected.number)
@@ -126,7 +128,8 @@ class Peers:
             if (link := self.links.get(address)) is None:
                 continue
             if type(message) is not Append or message != encoded:  # followers that keep up get the same bytes
-                encoded, frame = message, encode_frame(message)
+                encoded = message
+                frame = encode_frame(message)
             is_bulk = message.entries if type(message) is Append else type(message) is Install
             lane = link.bulk if is_bulk else link.control
             if rest := lane.send_now(frame):
@@ -151,7 +154,8 @@ class Peers:
         raft = self._raft
         for address in raft.take_retired_peers():
             self.drop(self.links[address], LinkError("the peer is no longer a voter; reconnecting to notify it"))
-        timeout, progress = max(_PEER_TIMEOUT, 3 * raft.settings.election_timeout), raft.durable_progress()
+        timeout = max(_PEER_TIMEOUT, 3 * raft.settings.election_timeout)
+        progress = raft.durable_progress()
         for link in list(self.links.values()):
             if now - link.last_received > timeout:
                 self.drop(link, LinkError(f"the peer has not responded for {now - link.last_received:.1f} s"))

@@ -85,8 +85,11 @@ class Repairer:
         open_stream: OpenStream,
         on_corruption: Callable[[], None],
     ) -> None:
-        self._log, self._journal, self._loop = log, journal, loop
-        self._table, self._open_stream = table, open_stream
+        self._log = log
+        self._journal = journal
+        self._loop = loop
+        self._table = table
+        self._open_stream = open_stream
         self._on_corruption = on_corruption
         self._suspects = {first: _Suspect() for first in log.corrupt_segments}
         self._changed = threading.Condition()

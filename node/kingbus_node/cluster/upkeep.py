@@ -59,7 +59,8 @@ def record_names(raft: Raft, greetings: Mapping[str, Hello], own: tuple[str, int
     A witness stays one unless its own settings give it a priority. A cluster that has only ever had one member records
     nothing, so that the member can still change its address.
     """
-    leadership, members = raft.leadership, raft.configuration.members
+    leadership = raft.leadership
+    members = raft.configuration.members
     if leadership is None or not leadership.ready or raft.configuration_index > raft.commit_index:
         return
     if len(members) == 1 and not raft.configuration_index:

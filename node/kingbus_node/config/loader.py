@@ -250,7 +250,8 @@ def _environment_value(text: str) -> object:
 
 
 def _format_error(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
-    kind, location = details["type"], details["loc"]
+    kind = details["type"]
+    location = details["loc"]
     path = ".".join(str(part) for part in location)
     name = names.get(tuple(str(part) for part in location))
     at = f"{path} (from {name})" if name else path

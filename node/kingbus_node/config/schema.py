@@ -345,7 +345,11 @@ class ArchiveReaderConfig(_Section):
 
 def _conflicts(config: Config) -> Iterator[str]:
     """Yield a message for each combination of keys that conflict, although each is valid alone."""
-    source, serve, storage, raft, admin = config.source, config.serve, config.storage, config.raft, config.admin
+    source = config.source
+    serve = config.serve
+    storage = config.storage
+    raft = config.raft
+    admin = config.admin
     if source.server_id == serve.server_id:
         yield (
             f"source.server_id and serve.server_id are both {serve.server_id}: expected two different ids, because the "

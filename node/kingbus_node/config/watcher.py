@@ -78,7 +78,8 @@ class ConfigWatcher(Background):
 
     def _load(self, found: Stamp) -> bool:
         """Accept or refuse the file whose stamp is `found`. Do neither, and return False, if it changes meanwhile."""
-        running, warnings = self._live.current, list[str]()
+        running = self._live.current
+        warnings = list[str]()
         self._files = configuration_files(self._path)
         try:
             digest = self._digest()
@@ -91,7 +92,8 @@ class ConfigWatcher(Background):
         except ConfigError as error:
             self._refuse(f"{error.where}: {'; '.join(problem.strip() for problem in error.problems)}")
             return True
-        applied, waiting = changed_keys(running, config), changed_keys(config, wanted)
+        applied = changed_keys(running, config)
+        waiting = changed_keys(config, wanted)
         if applied:
             self._live.replace(config)
             self._changed_at = time.monotonic()

@@ -48,7 +48,8 @@ class BusyTables:
 
     def __init__(self, server: Queries, connect: Callable[[], ServerConnection], *, write_locks: bool = False) -> None:
         """`server` must not read cached statistics. `write_locks` selects MySQL's last resort for starved tables."""
-        self._connect, self._write_locks = connect, write_locks
+        self._connect = connect
+        self._write_locks = write_locks
         self._uses_row_locks = not (write_locks or server.dialect.is_mariadb)
         rows = server.query(
             "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE NOT LIKE '%VIEW' "

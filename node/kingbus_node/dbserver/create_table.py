@@ -33,13 +33,16 @@ class CreateTable:
 
     def __init__(self, text: str, default_collations: Mapping[str, str]) -> None:
         """A character set that `default_collations` lacks stands for its own default collation."""
-        self.text, self._default_collations = text, default_collations
+        self.text = text
+        self._default_collations = default_collations
         self.words = words = printed_tokens(text)
         start = _find(words, "(")
         end = group_end(words, start)
-        items, tail = [item for item in split_list(words[start + 1 : end - 1]) if item], words[end:]
+        items = [item for item in split_list(words[start + 1 : end - 1]) if item]
+        tail = words[end:]
         split = _find(tail, "partition")
-        self.options, self.partitioning = tail[:split], tail[split:]
+        self.options = tail[:split]
+        self.partitioning = tail[split:]
         self.engine = "".join(self.option("engine"))  # in lower case
         self.collation = "".join(self.option("collate")) or self._default_collation("".join(self.option("charset")))
         self.is_versioned = "versioning" in self.options
@@ -64,14 +67,17 @@ class CreateTable:
         attributes: list[Word] = []
         expressions: list[tuple[str, Sequence[Word]]] = []
         while index < len(item):
-            word, index = item[index], index + 1
+            word = item[index]
+            index = index + 1
             if word == "(":
-                start, index = index - 1, group_end(item, index - 1)
+                start = index - 1
+                index = group_end(item, index - 1)
                 expressions.append((item[start - 1], item[start:index]))
                 word = Word.at("()", word.start, item[index - 1].end)
             attributes.append(word)
 
-        charset, collation = _take(attributes, "character", 2), _take(attributes, "collate", 1)
+        charset = _take(attributes, "character", 2)
+        collation = _take(attributes, "collate", 1)
         if item[1] in TEXT_TYPES:
             collation = collation or (self._default_collation(charset) if charset else self.collation)
         _take(attributes, "check", 1)

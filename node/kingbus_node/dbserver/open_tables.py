@@ -37,7 +37,8 @@ def await_flushable(server: Queries, seconds: float, table: tuple[str, str] | No
     """Wait until no long statement uses `table`, or any table. This holds up nobody. Return None if a flush may follow
     at once, and the oldest use after `seconds`. Raises ServerError.
     """
-    started, sees_sessions = time.monotonic(), read_grants(server).has("PROCESS")
+    started = time.monotonic()
+    sees_sessions = read_grants(server).has("PROCESS")
     since: dict[TableUse, float] = {}
     now = started
     while True:

@@ -31,7 +31,8 @@ class Word(str):
     @classmethod
     def at(cls, text: str, start: int, end: int) -> Self:
         word = cls(text)
-        word.start, word.end = start, end
+        word.start = start
+        word.end = end
         return word
 
 

@@ -43,7 +43,8 @@ class FailoverDemo(Scenario):
 
     def _play(self) -> list[str]:
         """Run the failover, and return a sentence for each lost commit and each difference between the servers."""
-        topology, cluster = self._topology, self._topology.cluster
+        topology = self._topology
+        cluster = self._topology.cluster
         source, replica = topology.servers
         Ledger.create(source)
         with Ledger(topology.app_port, APPLICATION) as ledger:

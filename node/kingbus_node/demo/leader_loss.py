@@ -71,7 +71,9 @@ class LeaderLossDemo(Scenario):
         cleanup.callback(self._workload.stop)
 
     def _play(self) -> list[str]:
-        view, cluster, forwarder = self._view, self._cluster, self._forwarder
+        view = self._view
+        cluster = self._cluster
+        forwarder = self._forwarder
         nodes = ", ".join(f"{node.name} {node.port}" for node in cluster.nodes)
         view.event(
             f"ports: source {self._source.port}, {nodes}, replica {self._replica.port}; "
@@ -116,7 +118,8 @@ class LeaderLossDemo(Scenario):
         )
         leader = self._cluster.wait_leader()
         leader.kill()
-        started, killed_at = time.monotonic(), time.time()
+        started = time.monotonic()
+        killed_at = time.time()
         self._view.event(f"killed {leader.name}, the leader (SIGKILL)", "bold red")
         new = self._cluster.wait_leader(other_than=leader)
         elected = time.monotonic() - started
@@ -178,7 +181,8 @@ class LeaderLossDemo(Scenario):
 
     def _lag(self) -> float:
         """Return the age in seconds of the replica's newest timestamp, or 0 if the source has no newer one."""
-        written, replicated = self._workload.pulse, self._replicated_timestamp()
+        written = self._workload.pulse
+        replicated = self._replicated_timestamp()
         if replicated >= written:
             return 0.0
         return time.time() - replicated if replicated else self._workload.elapsed

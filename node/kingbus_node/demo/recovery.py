@@ -68,7 +68,8 @@ class RecoveryDemo(Scenario):
         source = self._source
         expected = table_sums(source)
         source.sql(f"DELETE FROM {_EMPTIED}", f"INSERT INTO {_EMPTIED} (customer, total) VALUES (1, 1)")
-        old, new = expected[_EMPTIED], table_sums(source)[_EMPTIED]
+        old = expected[_EMPTIED]
+        new = table_sums(source)[_EMPTIED]
         expected[_EMPTIED] = replace(old, rows=old.rows + new.rows, checksum=old.checksum + new.checksum)
         self._report(f"a mistake: DELETE FROM {_EMPTIED} has removed {old.rows} orders; another arrives", "bold red")
         gtid = self._search(_EMPTIED, "delete")
@@ -102,7 +103,8 @@ class RecoveryDemo(Scenario):
 
     def _wait_archived(self) -> None:
         """Wait until the archive has everything that the source has written."""
-        node, gtids = self._node, executed_gtids(self._source)
+        node = self._node
+        gtids = executed_gtids(self._source)
         wait_until(lambda: node.executed_gtids() == gtids, _TIMEOUT, "the node to catch up", found=node.log_tail)
         now = time.time()
 

@@ -57,7 +57,8 @@ class AutomaticFailover:
         self._request_promotion(leader_term, Promotion(0, str(target), str(seen.source), automatic=True))
 
     def _follow_probation(self, leader_term: LeaderTerm, seen: Observation) -> None:
-        probation, reader = seen.metadata.probation, seen.reader
+        probation = seen.metadata.probation
+        reader = seen.reader
         if not probation.failovers or not reader.is_receiving or source_fault(seen) is not None:
             self._working = None
             return

@@ -17,7 +17,8 @@ class BlockedApplier:
     """Names such clients, and in a failover kills them, which it adds to the promotion's `warnings`."""
 
     def __init__(self, target: Address, server: ManagedServer, warnings: list[str]) -> None:
-        self._target, self._warnings = target, warnings
+        self._target = target
+        self._warnings = warnings
         self._watch = ApplierWatch(server)
 
     def check(self, status: PolledServer, deadline: float, *, may_kill: bool) -> str:

@@ -116,7 +116,8 @@ class FailoverController:
 
     def view(self) -> Primary:
         seen = self.topology.observe().for_status()
-        source, promotion = seen.source, seen.metadata.promotion
+        source = seen.source
+        promotion = seen.metadata.promotion
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = seen.status(source)
         is_named = is_primary(seen.config, seen.metadata, str(source))
@@ -152,7 +153,8 @@ class FailoverController:
         if promotion is None:
             if (finished := self._find_finished(seen, to)) is not None:
                 return finished
-            target, former = self._choose_candidate(seen, to, accept_loss=accept_loss), seen.source
+            target = self._choose_candidate(seen, to, accept_loss=accept_loss)
+            former = seen.source
             warning = seen.possible_loss()
             if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
@@ -192,7 +194,8 @@ class FailoverController:
 
     def _find_finished(self, seen: Observation, to: str | None) -> PromotionResult | None:
         """Return the last promotion's result if this command repeats it, and its target is still a working source."""
-        source, last = seen.source, seen.metadata.last_promotion
+        source = seen.source
+        last = seen.metadata.last_promotion
         if last is None or last.to != str(source) or not seen.is_managed:
             return None
         is_retry = (
@@ -220,7 +223,8 @@ class FailoverController:
             return _kept_source(seen.source)
         if (finished := self._find_finished(seen, to)) is not None:
             return finished
-        target, former = self._choose_candidate(seen, to, accept_loss=accept_loss, dry_run=True), seen.source
+        target = self._choose_candidate(seen, to, accept_loss=accept_loss, dry_run=True)
+        former = seen.source
         steps = planned_steps(self.topology, target, former, seen.reader.lag_seconds)
         notes = [
             seen.possible_loss(),
@@ -236,7 +240,8 @@ class FailoverController:
         leader_term = self._cluster.leader_term()
         if not self.topology.is_managed:
             raise CommandRejected("the cluster cannot drain a server: source.failover.mode is off")
-        endpoint, promotions = self.topology.resolve(name), self.topology.metadata.promotion_count
+        endpoint = self.topology.resolve(name)
+        promotions = self.topology.metadata.promotion_count
         if undo:
             is_open = self._drainer.undo(leader_term, endpoint)
             notes = [] if is_open else [f"{endpoint} is still fenced: `kingbus status` says why"]
@@ -429,7 +434,8 @@ class FailoverController:
             for number, earlier in self._progress_by_id.items():
                 if number < promotion.number and not earlier.done:
                     text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.error, earlier.done = CommandRejected(text), True
+                    earlier.error = CommandRejected(text)
+                    earlier.done = True
             self._changed.notify_all()
         progress = self._progress(promotion.number)
         self._runner.run(leader_term, promotion, progress)

@@ -33,7 +33,8 @@ class SourceDecision:
 
 def decide_source(seen: Observation) -> SourceDecision:
     """Decide about the source. After a restart it is fenced, until the log has caught up with it."""
-    source, metadata = seen.source, seen.metadata
+    source = seen.source
+    metadata = seen.metadata
     status = seen.status(source)
     if status is None:
         return SourceDecision()

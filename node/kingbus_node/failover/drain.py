@@ -161,7 +161,8 @@ class Drainer:
 
     def reconcile(self, leader_term: LeaderTerm) -> None:
         """Take the next step for each drained server. Raises CommandRejected."""
-        seen, problems = self._topology.observe(), []
+        seen = self._topology.observe()
+        problems = []
         for endpoint in seen.polls:
             if (status := seen.status(endpoint)) is None:
                 continue
@@ -201,7 +202,8 @@ class Drainer:
 
     def _hand_over(self, leader_term: LeaderTerm, seen: Observation, status: PolledServer, drain: _Drain) -> bool:
         """Request a switchover from the drained source, if possible. Return whether fencing should wait for that."""
-        source, now = seen.source, runtime.monotonic()
+        source = seen.source
+        now = runtime.monotonic()
         if str(source) not in seen.metadata.drained:
             self._topology.record(leader_term, lambda metadata: with_drained(metadata, source))
         if now < drain.next_switchover:
@@ -236,7 +238,8 @@ class Drainer:
                         drain.stops_privileged = True
                     else:
                         server.fence(self._topology.deadline())
-        drain.is_fencing, drain.is_done = False, True
+        drain.is_fencing = False
+        drain.is_done = True
         drain.next_switchover = min(drain.next_switchover, runtime.monotonic() + _RETRY_AFTER)
 
     def _prepare_replica(self, endpoint: Address, server: ManagedServer) -> None:
@@ -250,7 +253,8 @@ class Drainer:
     def rejoin_returned(self, leader_term: LeaderTerm) -> None:
         """Make a source that was drained and replaced a replica, once its mark is gone. A refusal is not retried."""
         for name in self._topology.metadata.drained:
-            seen, endpoint = self._topology.observe(), Address.parse(name)
+            seen = self._topology.observe()
+            endpoint = Address.parse(name)
             if endpoint in self._topology.settings().servers:  # otherwise it is retired
                 status = seen.status(endpoint)
                 if status is None or status.is_drained:

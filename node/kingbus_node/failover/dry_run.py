@@ -31,7 +31,8 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     with topology.connect(target) as server:
         candidate = server.poll()
         check_seconds = round(runtime.monotonic() - started, 3)
-        started, executed = runtime.monotonic(), topology.state.executed
+        started = runtime.monotonic()
+        executed = topology.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
         apply_seconds = round(runtime.monotonic() - started, 3) if applied else None
     seen = topology.observe()

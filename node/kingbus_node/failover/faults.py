@@ -57,7 +57,9 @@ def source_fault(seen: Observation) -> Fault | None:
 
 
 def _unreachable(seen: Observation) -> Fault | None:
-    source, outage, limits = seen.source, seen.outage, seen.config.source.failover
+    source = seen.source
+    outage = seen.outage
+    limits = seen.config.source.failover
     poll = seen.poll(source)
     if seen.reader.is_receiving or not (seen.is_source_overdue or seen.why_not_source()):
         return None

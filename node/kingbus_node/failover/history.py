@@ -31,7 +31,8 @@ def announce_failover(
     """
     if is_switchover and not request.automatic:
         return Metadata.next_failover.to(None)
-    former, poll = seen.source, seen.poll(seen.source)
+    former = seen.source
+    poll = seen.poll(seen.source)
     if fault is not None and (fault.kind is not Kind.DOWN or (fault.is_crash and not is_switchover)):
         reason = shorten(fault.text, _MAX_REASON)
     elif is_switchover:
@@ -65,7 +66,8 @@ def last_failover(metadata: Metadata, source: str) -> LastFailover | None:
 
 def later_promotion(metadata: Metadata, source: str) -> LastPromotion | None:
     """Return the last promotion if it followed the last failover: a switchover, or any by an earlier release."""
-    last, failover = metadata.last_promotion, _stored_failover(metadata, source)
+    last = metadata.last_promotion
+    failover = _stored_failover(metadata, source)
     if last is None or (failover is not None and last.number <= failover.number):
         return None
     return last_promotion(metadata)
@@ -93,10 +95,12 @@ def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:
     """Return the change that opens a record for each source that the latest promotions have replaced. It is derived
     from what leaders of every release store.
     """
-    running, last = metadata.promotion, metadata.last_promotion
+    running = metadata.promotion
+    last = metadata.last_promotion
     if running is None and last is None:
         return {}
-    source, changes = str(first_endpoint(config, metadata)), Changes()
+    source = str(first_endpoint(config, metadata))
+    changes = Changes()
     if running is not None and running.to != source:
         running = None
     if running is not None:  # it may fail before it is writable, which is when a source becomes known otherwise

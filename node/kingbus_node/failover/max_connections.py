@@ -34,9 +34,11 @@ class ConnectionLimit:
         if not status.is_full and not self._raised:
             return
         mark_poller(server.queries)
-        limit, connections = server.max_connections(), read_connections(server.queries)
+        limit = server.max_connections()
+        connections = read_connections(server.queries)
         if limit != self._raised:
-            self._own, self._raised = limit, 0
+            self._own = limit
+            self._raised = 0
         newest = max(connections, key=lambda session: session.id)
         if is_stuck and status.out_of_connections:
             self._raise(server, limit, "commits wait for semi-sync")

@@ -207,7 +207,9 @@ class _Poller:
                     server = self._connect(
                         self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
                     )
-                    check_at, filters, self._whole = 0.0, None, None
+                    check_at = 0.0
+                    filters = None
+                    self._whole = None
                 started = runtime.monotonic()
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
@@ -313,7 +315,8 @@ class _Poller:
         return None
 
     def _fail(self, cause: Exception) -> None:
-        poll, error = self.last_poll, str(cause)
+        poll = self.last_poll
+        error = str(cause)
         if error != poll.error and not self._interrupter.stopped.is_set():
             logger.info("cannot poll %s: %s", self._endpoint, error)
         self._lag.sample(runtime.monotonic(), self._log.state.executed)  # a server falls behind while it is down, too

@@ -17,7 +17,8 @@ def replica_address(config: Config) -> Address | None:
     """Return the address at which replicas reach this node, or None if the configuration does not tell."""
     if config.serve.advertise is not None:
         return config.serve.advertise
-    listen, peer = config.serve.listen, config.raft.advertise or config.raft.listen
+    listen = config.serve.listen
+    peer = config.raft.advertise or config.raft.listen
     if not listen.port:
         return None
     if listen.host not in ("0.0.0.0", "::"):

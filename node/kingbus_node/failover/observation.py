@@ -189,7 +189,8 @@ class Observation:
 
     def why_filtered(self, endpoint: Address, status: PolledServer) -> str | None:
         """Return the refusal for a server that is a filtered replica, or None."""
-        upstream, own_id = status.upstream, self.config.serve.server_id
+        upstream = status.upstream
+        own_id = self.config.serve.server_id
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
         return None if found is None else found.describe(f"Run {suggest('source rejoin', endpoint, '--rebuild')}")
@@ -198,7 +199,8 @@ class Observation:
         """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""
         if endpoint == self.source or status.unfinished or status.dialect.flavor is not self.state.flavor:
             return None
-        executed, upstream = status.gtids.executed, status.upstream
+        executed = status.gtids.executed
+        upstream = status.upstream
         is_copy = upstream is not None or self.was_source(endpoint, status.identity.key)
         if is_copy and isinstance(executed, GtidSet) and self.unlogged_gtids() - executed:
             return Doubt.IMPORT
@@ -225,7 +227,8 @@ class Observation:
 
     def unlogged_gtids(self) -> GtidSet:
         """Return the GTIDs that a MySQL source has in no binlog. Its last poll shows them before the log does."""
-        unlogged, source = self.state.unlogged, self.poll(self.source).status
+        unlogged = self.state.unlogged
+        source = self.poll(self.source).status
         # Without semi-sync, the source may have purged transactions that are still on their way to the log.
         if (
             source is not None
@@ -256,7 +259,8 @@ class Observation:
 
     def has_applied_newest(self, endpoint: Address) -> bool:
         """Return whether a server that has the whole log got the end of it as a replica, while it was being polled."""
-        first_gtids, log_gtids = self.poll(endpoint).first_gtids, self.state.executed
+        first_gtids = self.poll(endpoint).first_gtids
+        log_gtids = self.state.executed
         return first_gtids is not None and log_gtids is not None and bool(first_gtids.lacks(log_gtids))
 
     def is_detached(self, status: PolledServer) -> bool:
@@ -363,7 +367,8 @@ class Observation:
 
     def missing_count(self, endpoint: Address) -> int:
         """Return how many of the log's transactions a server of its flavor has not applied; 0 if that is unknown."""
-        status, log_gtids = self.status(endpoint), self.state.executed
+        status = self.status(endpoint)
+        log_gtids = self.state.executed
         if status is None or log_gtids is None:
             return 0
         return log_gtids.count_beyond(status.gtids.executed)

@@ -226,7 +226,9 @@ class OutageWatch:
 
     def _look(self, endpoint: Address) -> Found:
         """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
-        state, settings, started = self._topology.state, self._topology.settings(), runtime.monotonic()
+        state = self._topology.state
+        settings = self._topology.settings()
+        started = runtime.monotonic()
         timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.patience)
         try:
             with self._topology.connections.as_reader(endpoint, settings, timeout) as server:
@@ -262,7 +264,8 @@ def _findings(outage: Outage) -> tuple[object, ...]:
 
 def _is_suspect(seen: Observation) -> bool:
     """Return whether to look for a source that sends nothing. The reader may just be paused or reconnecting."""
-    reader, poll = seen.reader, seen.poll(seen.source)
+    reader = seen.reader
+    poll = seen.poll(seen.source)
     if reader.is_receiving or poll.run_by_others:
         return False
     has_failed = reader.state is not SourceState.STOPPED and (reader.error is not None or reader.is_silent)

@@ -265,7 +265,10 @@ def reported_candidates(seen: Observation) -> Iterator[Candidate]:
 
 
 def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: str) -> ServerHealth:
-    name, status, state, source = str(endpoint), poll.current, seen.state, seen.source
+    name = str(endpoint)
+    status = poll.current
+    state = seen.state
+    source = seen.source
     is_former = any(known.address == name for known in state.metadata.known_sources.values())
     role: Literal["source", "former source", "candidate"] = (
         "source" if endpoint == source else "former source" if is_former else "candidate"
@@ -295,8 +298,10 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     """Return what will happen to a failing source; None if it works, or if it is left to an administrator.
     `refusal`: why the last attempt to start an automatic failover gave up.
     """
-    source, failover = seen.source, seen.config.source.failover
-    poll, reader = seen.poll(source), seen.reader
+    source = seen.source
+    failover = seen.config.source.failover
+    poll = seen.poll(source)
+    reader = seen.reader
     fault = source_fault(seen)
     is_failing = seen.is_source_overdue or fault is not None
     if not seen.is_managed or poll.run_by_others or not (is_failing or reader.error is not None):

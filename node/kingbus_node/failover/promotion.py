@@ -74,8 +74,10 @@ class Progress:
     @contextlib.contextmanager
     def step(self, stage: Stage, target: Address | str) -> Iterator[None]:
         """Time a step of the promotion of `target`, and list it once it has succeeded."""
-        started, step = runtime.monotonic(), stage.step(self.old_source, target)
-        self.current_step, self.waiting = step.text, ""
+        started = runtime.monotonic()
+        step = stage.step(self.old_source, target)
+        self.current_step = step.text
+        self.waiting = ""
         logger.info("promotion: %s", step.text)
         yield
         self.steps.append(replace(step, seconds=round(runtime.monotonic() - started, 3)))
@@ -137,7 +139,8 @@ class PromotionRunner:
         fault: Fault | None,
     ) -> None:
         """Run the steps up to recording the candidate `server` as the source in the cluster metadata."""
-        source, target = self._topology.source(), Address.parse(request.to)
+        source = self._topology.source()
+        target = Address.parse(request.to)
         with (
             self._switcher.lock.hold(f"{target} is being promoted to replace {source}"),
             self._topology.changing(target),
@@ -239,8 +242,10 @@ class PromotionRunner:
         None means no limit, unless the old source `failed` comes back intact: waiting on would keep it from taking
         writes. A candidate that loses its node is repointed.
         """
-        target, repointer = Address.parse(request.to), Repointer(self._topology)
-        log_gtids, started = self._topology.state.executed, runtime.monotonic()
+        target = Address.parse(request.to)
+        repointer = Repointer(self._topology)
+        log_gtids = self._topology.state.executed
+        started = runtime.monotonic()
         if log_gtids is None:
             raise CommandRejected(
                 "the cluster has no transactions yet, so it cannot tell whether the candidate has caught up. See "
@@ -373,10 +378,13 @@ class PromotionRunner:
         failed: Address | None,
     ) -> None:
         self._check_current(leader_term, request)
-        target, status = Address.parse(request.to), server.poll()
+        target = Address.parse(request.to)
+        status = server.poll()
         seen = self._topology.observe()
-        errant, lost = seen.errant_gtids(status), why_not_replica(target, status, seen.state)
-        filtered, marked = seen.why_filtered(target, status), why_marked(target, status)
+        errant = seen.errant_gtids(status)
+        lost = why_not_replica(target, status, seen.state)
+        filtered = seen.why_filtered(target, status)
+        marked = why_marked(target, status)
         reasons = [
             *status.blockers,
             *status.other_readers,

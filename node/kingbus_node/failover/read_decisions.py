@@ -50,7 +50,8 @@ def briefly_polled(seen: Observation) -> list[Address]:
 
 def why_no_reads(seen: Observation, endpoint: Address) -> str | None:
     """Return why a server should not be among the replicas that take reads, as a phrase after its address, or None."""
-    poll, promotion = seen.poll(endpoint), seen.metadata.promotion
+    poll = seen.poll(endpoint)
+    promotion = seen.metadata.promotion
     if seen.metadata.awaits_source:
         return "is not used until the cluster has a source"
     if _is_lost(poll):
@@ -135,7 +136,8 @@ def _may_lack_backlog(seen: Observation, poll: LastPoll) -> bool:
 
 def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
     """Return why a replica may not join the route, although it could stay there."""
-    poll, limit = seen.poll(endpoint), seen.config.source.failover.max_read_lag / 2
+    poll = seen.poll(endpoint)
+    limit = seen.config.source.failover.max_read_lag / 2
     if poll.failed or poll.outdated:
         return "is waiting for Kingbus's next health check"
     is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED

@@ -52,7 +52,8 @@ class TopologyReconciler:
     def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Keep the source writable, or fence it. Raises CommandRejected for what an administrator must solve."""
         seen = self._topology.observe()
-        source, decision = seen.source, decide_source(seen)
+        source = seen.source
+        decision = decide_source(seen)
         if (status := seen.status(source)) is None:
             return
         self._topology.record_startup(leader_term, source, status)
@@ -97,7 +98,8 @@ class TopologyReconciler:
 
     def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only and on a working node, and fence former sources that are not replicas."""
-        seen, problems = self._topology.observe(), []
+        seen = self._topology.observe()
+        problems = []
         for endpoint in seen.polls:
             try:
                 if decide_replica(seen, endpoint, may_have_clients=endpoint in self._fencing) is not None:

@@ -47,12 +47,14 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     command has read `identity` and `server_id` from it. Raises CommandRejected.
     """
     seen = topology.observe()
-    state, source = seen.state, source_identity(seen.state)
+    state = seen.state
+    source = source_identity(seen.state)
     if not topology.is_polled:
         raise CommandRejected("the cluster manages no servers: set up source.failover (docs/tasks/set-up-failover.md)")
     if state.flavor is None or state.executed is None or source is None:
         raise CommandRejected("the cluster has read nothing from its source yet: see `kingbus source show`")
-    polled, sources = seen.poll(endpoint).current, source_identities(state)
+    polled = seen.poll(endpoint).current
+    sources = source_identities(state)
     if polled is not None and polled.identity.key != identity:
         raise CommandRejected(
             f"{endpoint} leads to two different servers: {polled.identity.key} from the Kingbus nodes, but {identity} "
@@ -60,7 +62,8 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
         )
     if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
         raise CommandRejected(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
-    statements, obstacle = [], ""
+    statements = []
+    obstacle = ""
     try:
         # The command deletes the server's channel, so only the settings that the cluster has stored count.
         upstream, _ = _upstream(seen, endpoint, None, has_list=False if polled is None else polled.has_list)
@@ -203,9 +206,11 @@ def _verify_replicating(
     """Watch a replica until it has applied the current log, or for a few seconds, and return its last poll. Raise
     CommandRejected if it fails.
     """
-    log_gtids, started = topology.state.executed, runtime.monotonic()
+    log_gtids = topology.state.executed
+    started = runtime.monotonic()
     while True:
-        status, watched = server.poll(), runtime.monotonic() - started
+        status = server.poll()
+        watched = runtime.monotonic() - started
         upstream = status.upstream
         if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"

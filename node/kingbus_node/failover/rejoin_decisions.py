@@ -55,7 +55,8 @@ class RejoinDecision:
 
 def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDecision | None:
     """Decide about a server at the Unix time `now`. Return None to leave both it and its record as they are."""
-    record, status = seen.metadata.rejoins.get(str(endpoint)), seen.status(endpoint)
+    record = seen.metadata.rejoins.get(str(endpoint))
+    status = seen.status(endpoint)
     if record is None or record.state.is_closed or endpoint == seen.source or not (seen.is_managed and seen.polls):
         return None
     if seen.metadata.promotion is not None or why_no_failover(seen.state):
@@ -118,7 +119,8 @@ def _closed(seen: Observation, endpoint: Address, status: PolledServer) -> Rejoi
 
 def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> RejoinDecision:
     """Decide about a server that is up, and due for an attempt."""
-    upstream, command = status.upstream, suggest("source rejoin", endpoint, "--rewind")
+    upstream = status.upstream
+    command = suggest("source rejoin", endpoint, "--rewind")
     if upstream is not None and is_taken_over(seen, endpoint, upstream):
         return RejoinDecision(RejoinState.WAITING, "its replication was stopped or repointed", f"Run {command}")
     if upstream is not None and not _is_unfinished(status):

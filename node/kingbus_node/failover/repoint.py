@@ -186,7 +186,8 @@ def addresses_to_try(
     """Return the addresses to try for the server at `endpoint`, whose own setting is `home`.
     `hung_at`: when each address last kept a replica from stopping.
     """
-    nodes, servers = seen.nodes, {*seen.config.source.servers, seen.source}
+    nodes = seen.nodes
+    servers = {*seen.config.source.servers, seen.source}
     others = [
         address
         for address, is_up in nodes.items()

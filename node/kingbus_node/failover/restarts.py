@@ -45,7 +45,8 @@ def ignores_persisted_settings(endpoint: Address, status: PolledServer, metadata
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
     if status.unproven_boot is None or not status.starts_fenced:
         return False
-    exact, last = metadata.exact_boots.get(str(endpoint)), metadata.boots.get(str(endpoint))
+    exact = metadata.exact_boots.get(str(endpoint))
+    last = metadata.boots.get(str(endpoint))
     if exact is not None and exact.time == status.unproven_boot:
         return exact.ignored
     if last is None:
@@ -63,7 +64,8 @@ def boot_changes(endpoint: Address, status: PolledServer, metadata: Metadata) ->
     boot = None
     if status.unproven_boot is not None and status.starts_fenced:
         boot = Boot(status.unproven_boot, ignores_persisted_settings(endpoint, status, metadata))
-        exact, last = metadata.exact_boots.get(str(endpoint)), metadata.boots.get(str(endpoint))
+        exact = metadata.exact_boots.get(str(endpoint))
+        last = metadata.boots.get(str(endpoint))
         if boot.ignored and exact is None and last is not None and boot.time <= last.time:
             return {}  # a record would confirm a mark that may be false
     changes: Changes = {}

@@ -25,7 +25,8 @@ def routed_server(config: Config, metadata: Metadata) -> Address | None:
     that has the whole log. Both refuse writes at once. kube-proxy applies one change a second, and that wait thus
     overlaps with the promotion. An empty Service would also drop retries beyond the rate limit for ICMP.
     """
-    server, promotion = settings.first_endpoint(config, metadata), metadata.promotion
+    server = settings.first_endpoint(config, metadata)
+    promotion = metadata.promotion
     if is_primary(config, metadata, str(server)):
         return server
     if promotion is None or promotion.former not in metadata.drained:
@@ -72,7 +73,8 @@ class Routes:
 
 
 def current_routes(config: Config, state: LogState) -> Routes:
-    source, route = str(settings.first_endpoint(config, state.metadata)), state.metadata.read_route
+    source = str(settings.first_endpoint(config, state.metadata))
+    route = state.metadata.read_route
     return Routes(
         state.index,
         source if is_primary(config, state.metadata, source) else None,

@@ -197,8 +197,10 @@ class Topology:
         state = self._log.state
         # After the state: a poll from before a promotion must not be judged by the roles after it.
         changed_at = self._changed_at.copy()
-        config, members = self.config, self._cluster.members()
-        source, outage = first_endpoint(config, state.metadata), self.outage
+        config = self.config
+        members = self._cluster.members()
+        source = first_endpoint(config, state.metadata)
+        outage = self.outage
         return Observation(
             config=config,
             polls={
@@ -242,7 +244,8 @@ class Topology:
         """
         monitor = self._monitor
         poll = LastPoll() if monitor is None else monitor.polls.get(server, LastPoll())
-        state, status = self._log.state, poll.current
+        state = self._log.state
+        status = poll.current
         if status is None or is_foreign(state, status):
             return None
         promotion = state.metadata.promotion
@@ -369,7 +372,8 @@ class Topology:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""
 
         def change(metadata: Metadata) -> Changes:
-            changes, known = boot_changes(endpoint, status, metadata), set(metadata.starts_fenced)
+            changes = boot_changes(endpoint, status, metadata)
+            known = set(metadata.starts_fenced)
             if status.starts_fenced not in (None, str(endpoint) in known):
                 changes |= Metadata.starts_fenced.to(sorted(known ^ {str(endpoint)}))
             return changes
@@ -379,7 +383,8 @@ class Topology:
 
     def record_upstreams(self, leader_term: LeaderTerm, found: Mapping[Address, Upstream]) -> None:
         """Record how these servers reach this cluster, so that they can rejoin after losing their settings."""
-        filtered, servers = self._filtered_users(), self.settings().servers
+        filtered = self._filtered_users()
+        servers = self.settings().servers
         self.record(leader_term, lambda metadata: upstream_changes(metadata, found, servers, filtered))
 
     def forget_retired(self, leader_term: LeaderTerm) -> None:

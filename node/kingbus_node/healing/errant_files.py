@@ -103,7 +103,8 @@ class ErrantFiles(Background):
     def __init__(self, config: Config, cluster: Cluster, archive: ArchiveClient | None) -> None:
         self._directory = config.node.data_dir / "errant"
         self._min_free = config.storage.min_free_bytes
-        self._cluster, self._archive = cluster, archive
+        self._cluster = cluster
+        self._archive = archive
         super().__init__("errant-files", stop_timeout=0)
         cluster.serve_streams(_STREAM, self._serve)
 
@@ -130,7 +131,8 @@ class ErrantFiles(Background):
         """
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(path.unlink)
-            file_id, problems = _id_of(cleanup.enter_context(path.open("rb"))), []
+            file_id = _id_of(cleanup.enter_context(path.open("rb")))
+            problems = []
             if self._archive is not None:
                 try:
                     self._archive.store_errant(file_id, path)

@@ -37,7 +37,8 @@ class Healer:
     """Rejoins the former sources, one at a time. The caller runs `thread`."""
 
     def __init__(self, topology: Topology, node: NodeServices) -> None:
-        self._topology, self._node = topology, node
+        self._topology = topology
+        self._node = node
         self._abandoned = AbandonedSessions(topology)
         self.thread = LeaderThread("healing", self._lead)
 
@@ -60,7 +61,8 @@ class Healer:
 
     def _track(self, term: LeaderTerm) -> None:
         """Keep the records up to date in every mode, so that turning ``rejoin`` on finds only what is still due."""
-        topology, now = self._topology, runtime.time()
+        topology = self._topology
+        now = runtime.time()
 
         def change(metadata: Metadata) -> Changes:
             opened = open_rejoins(metadata, topology.config, now) if topology.is_managed else {}
@@ -72,7 +74,8 @@ class Healer:
     def _heal(self, term: LeaderTerm) -> None:
         if all(record.state.is_closed for record in self._topology.metadata.rejoins.values()):
             return
-        seen, due = self._topology.observe(), dict[Address, RejoinAction]()
+        seen = self._topology.observe()
+        due = dict[Address, RejoinAction]()
         for endpoint in map(Address.parse, seen.metadata.rejoins):
             decision = decide_rejoin(seen, endpoint, runtime.time())
             if decision is not None and decision.action is not None:
@@ -114,7 +117,8 @@ class Healer:
 
     def _record(self, term: LeaderTerm, endpoint: Address, old: AutomaticRejoin, decision: RejoinDecision) -> bool:
         """Record a decision about `old`. Return False if a command has changed that record meanwhile."""
-        name, new = str(endpoint), decision.applied_to(old, runtime.time())
+        name = str(endpoint)
+        new = decision.applied_to(old, runtime.time())
 
         def change(metadata: Metadata) -> Changes:
             return Metadata.rejoins.to({**metadata.rejoins, name: new}) if metadata.rejoins[name] == old else {}

@@ -43,7 +43,9 @@ class NodeServices:
     """The parts of the node that a rewind needs. Thread-safe."""
 
     def __init__(self, cluster: Cluster, replicas: ConnectionTable, files: ErrantFiles, find: FindGtid) -> None:
-        self.replicas, self.files, self.find = replicas, files, find
+        self.replicas = replicas
+        self.files = files
+        self.find = find
         self._cluster = cluster
         rpc.register(cluster, _FORGET_RPC, lambda replica: replicas.forget(str(replica)))
 
@@ -63,7 +65,11 @@ class RewindProcess:
         self, topology: Topology, node: NodeServices, term: LeaderTerm, server: Address, is_over: Callable[[], bool]
     ) -> None:
         """`is_over` returns whether this node has stopped leading."""
-        self._topology, self._node, self._term, self._server, self._is_over = topology, node, term, server, is_over
+        self._topology = topology
+        self._node = node
+        self._term = term
+        self._server = server
+        self._is_over = is_over
         self._promotion = topology.metadata.rejoins[str(server)].promotion
         self._exited = runtime.Event()
         self._is_cancelled = False

@@ -90,7 +90,9 @@ class AddressWatch:
         """Start afresh for a dump from another server. The address led there when the dump connected."""
         self._dump_identity = self._previous = seen.dump_identity
         self._last_seen[seen.dump_identity] = seen.time
-        self._dump_is_replica, self._elsewhere, self._ahead = False, 0, {}
+        self._dump_is_replica = False
+        self._elsewhere = 0
+        self._ahead = {}
 
     def _record(self, seen: Sighting) -> bool:
         """Record where the address has led, and return whether it is balanced."""
@@ -110,7 +112,9 @@ class AddressWatch:
     def _follow(self, seen: Sighting) -> AddressDecision:
         # A balancer that prefers the idlest server leads back to the one that the dump leaves: recognize that.
         self._last_seen[seen.dump_identity] = seen.time
-        self._elsewhere, self._ahead, self.overdue_since = 0, {}, None
+        self._elsewhere = 0
+        self._ahead = {}
+        self.overdue_since = None
         return AddressDecision.FOLLOW
 
 

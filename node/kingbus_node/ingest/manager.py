@@ -202,7 +202,8 @@ class IngestManager:
             due = {index for index in self._pending if index <= committed}
             if due:
                 self._pending -= due
-                self._restart, self._applied = True, False
+                self._restart = True
+                self._applied = False
                 self._changed.notify_all()
 
     def pause(self, leader_term: LeaderTerm, timeout: float) -> bool:
@@ -284,7 +285,8 @@ class IngestManager:
         refused_at: float | None = None
         while not (switch.is_committed((state := self._log.state).metadata) and source_identity(state)):
             leader_term.check()
-            now, status = time.monotonic(), self.status()
+            now = time.monotonic()
+            status = self.status()
             refused_at = (refused_at or now) if status.state is SourceState.REFUSED else None
             if now - started >= FIRST_EVENT_TIMEOUT or (refused_at is not None and now - refused_at >= REFUSAL_TIMEOUT):
                 return status.error or f"no events were received from it for {now - started:.0f} s"
@@ -315,7 +317,9 @@ class IngestManager:
 
     def status(self) -> SourceStatus:
         """Return the source status, with counters summed over all leader terms."""
-        reading, is_leader, metadata = self._reading, self._thread.term is not None, self._log.state.metadata
+        reading = self._reading
+        is_leader = self._thread.term is not None
+        metadata = self._log.state.metadata
         endpoint = first_endpoint(self._config, metadata)
         if reading is None:
             return SourceStatus(
@@ -324,7 +328,8 @@ class IngestManager:
                 commits=self._monitor.progress(endpoint),
                 has_standby=self.standby.is_ready,
             )
-        status, totals = reading.poll.with_findings(reading.reader.status()), reading.before
+        status = reading.poll.with_findings(reading.reader.status())
+        totals = reading.before
         if not is_leader:
             status = replace(status, endpoint=endpoint)
         return replace(
@@ -341,7 +346,8 @@ class IngestManager:
 
     def count_other_replicas(self) -> int:
         """Ask the source now: see `enough_other_replicas`. 0 if it does not answer."""
-        metadata, endpoint = self._log.state.metadata, self.status().endpoint
+        metadata = self._log.state.metadata
+        endpoint = self.status().endpoint
         settings = effective_settings(self._config, metadata)
         try:
             with brief_connection(endpoint, settings, _QUERY_TIMEOUT) as connection:
@@ -365,7 +371,8 @@ class IngestManager:
         """
         if self._thread.term is None and self._cluster.has_quorum_contact:
             return None
-        metadata, status = self._log.state.metadata, self.status()
+        metadata = self._log.state.metadata
+        status = self.status()
         if status.semi_sync or status.source_has_semi_sync:
             self._saw_semi_sync = True
         has_semi_sync = self._saw_semi_sync or metadata.semi_sync or metadata.other_acknowledgers
@@ -469,7 +476,8 @@ class IngestManager:
 
     def _after_poll(self, reader: SourceReader, recorder: UnloggedRecorder, connection: ServerConnection) -> None:
         """End the earlier dumps, once for each new one, and look for imports. Before a dump, KILL could be blocked."""
-        dump, has_failover = reader.tracker.connection, self._config.source.failover.mode != "off"
+        dump = reader.tracker.connection
+        has_failover = self._config.source.failover.mode != "off"
         if has_failover and dump is not None and dump is not self._tidied and dump.info.lock is not None:
             end_earlier_dumps(connection, self._log.state.metadata.cluster_uuid, dump.info.lock)
             self._tidied = dump
@@ -543,7 +551,8 @@ class IngestManager:
         transactions that the old one acknowledged, so the source is not protected until that is verified again.
         """
         missing: Changes = {}
-        known, cluster = metadata.cluster_uuid, self._cluster.cluster_id
+        known = metadata.cluster_uuid
+        cluster = self._cluster.cluster_id
         derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if is_successor(cluster) else None
         if not known or known != (derived or known):
             missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))

@@ -129,7 +129,8 @@ class SourcePoll:
 
     def with_findings(self, status: SourceStatus) -> SourceStatus:
         """Return the reader's `status` with what the polls know about its dump. An idle dump alone proves nothing."""
-        found, (identity, retention) = self._findings, self._retention
+        found = self._findings
+        (identity, retention) = self._retention
         if identity == status.identity:  # it matters most while the cluster is not connected
             status = replace(status, retention=retention)
         if status.state is not SourceState.CONNECTED or found.connection != status.connections:
@@ -152,9 +153,12 @@ class SourcePoll:
 
     def _run(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None], delay: float) -> None:
         self._interrupter.stopped.wait(delay)
-        pause, failing = INTERVAL, False
+        pause = INTERVAL
+        failing = False
         while self._sleep(pause):
-            pause, dump, current = INTERVAL, reader.tracker.connection, reader.status()
+            pause = INTERVAL
+            dump = reader.tracker.connection
+            current = reader.status()
             if dump is None or current.state is not SourceState.CONNECTED or current.connections != dump.number:
                 continue
             try:
@@ -180,7 +184,8 @@ class SourcePoll:
         find_imports: Callable[[ServerConnection], None],
     ) -> float:
         """Poll once, and return the seconds until the next time. `at_login` and `current` describe the same dump."""
-        state, identity = self._log.state, at_login.identity
+        state = self._log.state
+        identity = at_login.identity
         self._unchecked += 1
         with self._connect(current) as connection:
             is_same = read_identity(connection).key == identity

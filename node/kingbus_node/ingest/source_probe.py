@@ -86,7 +86,8 @@ class SourceProbe:
         """Wait up to `seconds` for the log to reach the source's current binlog end. Return that index, or None."""
         deadline = time.monotonic() + seconds
         tracker = self._tracker
-        dump, status = tracker.connection, tracker.snapshot()
+        dump = tracker.connection
+        status = tracker.snapshot()
         if dump is None or dump.number != status.connections:
             return None
         end = self._query(status, read_binlog_end, seconds)
@@ -135,7 +136,8 @@ class SourceProbe:
         return time.monotonic() + offset
 
     def _query_unlogged(self, deadline: float) -> _Unlogged:
-        state, status = self._log.state, self._tracker.snapshot()
+        state = self._log.state
+        status = self._tracker.snapshot()
         if source_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
@@ -154,7 +156,8 @@ class SourceProbe:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
-        deadline, reused = time.monotonic() + seconds, self._connection is not None
+        deadline = time.monotonic() + seconds
+        reused = self._connection is not None
         timer = threading.Timer(seconds, self._interrupter.interrupt)
         try:
             timer.start()
@@ -210,7 +213,8 @@ def _missing_domains(state: LogState, connection: ServerConnection) -> dict[str,
         files = read_binlog_files(connection)
         oldest = read_gtid_position(connection, files[0].file, FIRST_POSITION) if files else None
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
-        position, file = ",".join(map(str, since)), state.metadata.source.since_file
+        position = ",".join(map(str, since))
+        file = state.metadata.source.since_file
         abandoned = MariadbState.parse(state.metadata.settings.accept_missing)
         missing |= {str(gtid.domain): ForgottenDomain(str(gtid), position, file, abandoned.has(gtid)) for gtid in new}
     return missing

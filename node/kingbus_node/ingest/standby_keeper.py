@@ -87,7 +87,8 @@ class StandbyKeeper:
 
     def peek(self, settings: SourceSettings) -> StandbySession | None:
         """Return the session if a dump with these settings can start on it. The caller must not use its connections."""
-        session, target = self._session, self._wanted()
+        session = self._session
+        target = self._wanted()
         if session is None or target is None or reader_must_reconnect(session.settings, settings):
             return None
         is_same = (session.info.identity, session.replica.uuid) == (target.source.key, target.replica.uuid)
@@ -143,7 +144,8 @@ class StandbyKeeper:
         if is_useless:
             self._replace(None)
         if is_urgent or is_useless or target != self._target:
-            self._target, self._due = target, 0.0
+            self._target = target
+            self._due = 0.0
             self._backoff.reset()
         if target is None or time.monotonic() < self._due:
             return False
@@ -187,7 +189,8 @@ class StandbyKeeper:
             logger.warning("no standby session on the source, so this node would be slower to take over: %s", error)
 
     def _wanted(self) -> _Target | None:
-        config, state = self._live.current, self._log.state
+        config = self._live.current
+        state = self._log.state
         metadata = state.metadata
         if source_identity(state) is None or metadata.source.clusters or not self.is_voter():
             return None

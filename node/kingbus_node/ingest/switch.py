@@ -158,7 +158,8 @@ class SourceSwitcher:
         configured endpoints follows a configuration that no longer names the current source. And after a bootstrap from
         the archive, no server is read or routed to until an administrator has said which one is the source.
         """
-        configured, metadata = self._config.source, self._log.state.metadata
+        configured = self._config.source
+        metadata = self._log.state.metadata
         if configured.failover.mode == "off" or (metadata.writable is False and metadata.settings.stopped):
             return
         current = settings.first_endpoint(self._config, metadata)
@@ -223,7 +224,8 @@ class SourceSwitcher:
         state = self._log.state
         wanted = self._settings_after(changes)
         replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
-        deleted, unlogged = deleted_domains(self._log), state.unlogged
+        deleted = deleted_domains(self._log)
+        unlogged = state.unlogged
         started = progressed = runtime.monotonic()
         before = ""
         while True:
@@ -247,7 +249,8 @@ class SourceSwitcher:
             if not force:
                 self._refuse_own_replica(result)
             if result.missing != before:
-                before, progressed = result.missing, runtime.monotonic()
+                before = result.missing
+                progressed = runtime.monotonic()
             if result.purged and not accept_purged:
                 raise CommandRejected(
                     f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "

@@ -44,7 +44,8 @@ class UnloggedRecorder:
 
     def record(self, seconds: float) -> int | None:
         """Ask the source, and record any change. Return the log index to wait for, or None on a timeout."""
-        deadline, since = time.monotonic() + seconds, self._unchanged
+        deadline = time.monotonic() + seconds
+        since = self._unchanged
         now = _checkpoint(self._log.state, time.time())
         unlogged = self._probe.unlogged_changes(seconds)
         if unlogged is None:

@@ -36,7 +36,8 @@ class Deletion:
     @classmethod
     def in_pod(cls, environ: Mapping[str, str] = os.environ) -> Self | None:
         """Create an instance from the pod's environment, or return None unless its cluster has failover."""
-        name, services = environ.get("KINGBUS_LEADER_SERVICE"), ServiceApi.in_pod(environ)
+        name = environ.get("KINGBUS_LEADER_SERVICE")
+        services = ServiceApi.in_pod(environ)
         if not name or services is None or not environ.get("KINGBUS_SOURCE_SERVICE"):
             return None
         # The kubelet writes the pod's full name to /etc/hosts. The search path could end at a server that is silent.

@@ -45,7 +45,8 @@ class LeaderService:
     @classmethod
     def in_pod(cls, environ: Mapping[str, str] = os.environ) -> LeaderService | None:
         """Create an instance from the pod's environment, or return None if there is no leader Service."""
-        service, pod = environ.get("KINGBUS_LEADER_SERVICE"), environ.get("POD_NAME")
+        service = environ.get("KINGBUS_LEADER_SERVICE")
+        pod = environ.get("POD_NAME")
         services = ServiceApi.in_pod(environ)
         if not service or not pod or services is None:
             return None
@@ -53,7 +54,8 @@ class LeaderService:
 
     def _update(self, leader_term: LeaderTerm) -> None:
         """Retry until the Service selects this pod or has a later term, and then wait for the end of this term."""
-        backoff, details = Backoff(_MIN_BACKOFF, _MAX_BACKOFF), {"service": self._service, "term": leader_term.term}
+        backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+        details = {"service": self._service, "term": leader_term.term}
         while not self.thread.is_over(leader_term):
             try:
                 is_selected = select_pod(self._services, self._service, self._pod, leader_term.term)
@@ -76,7 +78,8 @@ class LeaderService:
 def select_pod(services: ServiceApi, service: str, pod: str, term: int) -> bool:
     """Point the Service at `pod`, the leader of `term`. Return False if a later leader has set it. Raises ApiError."""
     found = services.get(service)
-    metadata, spec = found.get("metadata"), found.get("spec")
+    metadata = found.get("metadata")
+    spec = found.get("spec")
     if not isinstance(metadata, dict) or not isinstance(spec, dict):
         raise ApiError(0, f"the Kubernetes API returned an invalid Service {service}")
     annotations = metadata.get("annotations") or {}

@@ -51,7 +51,9 @@ def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object
     except AdminError as error:
         report(f"could not transfer leadership: {error}\n")
         return 0
-    service, pod, services = environ.get("KINGBUS_LEADER_SERVICE"), environ.get("POD_NAME"), ServiceApi.in_pod(environ)
+    service = environ.get("KINGBUS_LEADER_SERVICE")
+    pod = environ.get("POD_NAME")
+    services = ServiceApi.in_pod(environ)
     if service and pod and services is not None and not _wait_until_deselected(services, service, pod):
         report(f"Service {service} still selects {pod}\n")
     return 0

@@ -80,7 +80,8 @@ class SourceService:
     @classmethod
     def in_pod(cls, routing: Routing, environ: Mapping[str, str] = os.environ) -> SourceService | None:
         """Create an instance from the pod's environment, or return None if there is no source Service."""
-        name, slices = environ.get("KINGBUS_SOURCE_SERVICE"), ServiceApi.in_pod(environ, kind="endpointslices")
+        name = environ.get("KINGBUS_SOURCE_SERVICE")
+        slices = ServiceApi.in_pod(environ, kind="endpointslices")
         return None if not name or slices is None else cls(slices, name, routing)
 
     def _follow(self, leader_term: LeaderTerm) -> None:
@@ -100,7 +101,8 @@ class SourceService:
 
     def _sync(self, term: int) -> bool:
         """Update the slice, unless a later term has set it. Return False if it needs watching. Raises ApiError."""
-        target, live = self._target(), self.slices.get(self.name)
+        target = self._target()
+        live = self.slices.get(self.name)
         metadata = live.get("metadata")
         if not isinstance(metadata, dict):
             raise ApiError(0, f"the Kubernetes API returned an invalid EndpointSlice {self.name}")
@@ -115,7 +117,8 @@ class SourceService:
             wanted = self._endpoints(live, recorded)
         if self._target() != target:  # the calls above can take seconds
             return False
-        source, ports = wanted.source, _ports(wanted.port)
+        source = wanted.source
+        ports = _ports(wanted.port)
         endpoints = [_endpoint(ip, annotations) for ip in wanted.ips]
         present = term_of(annotations), recorded, live.get("endpoints") or [], live.get("ports")
         if present != (term, source, endpoints, ports):

@@ -145,7 +145,8 @@ class Configuration:
             ]
             out.append(struct.pack(f"<{len(self.retired)}Q", *self.retired))
         for m in self.members:
-            address, name = m.address.encode(), m.name.encode()
+            address = m.address.encode()
+            name = m.name.encode()
             out += (_MEMBER.pack(m.role, m.priority, m.incarnation, len(address), len(name)), address, name)
         return b"".join(out)
 
@@ -159,7 +160,10 @@ class Configuration:
                 raise ProtocolError(
                     f"unsupported Raft configuration: version {version} (at most {_VERSION}), {count} members"
                 )
-            at, expected, retired, members = _HEAD.size, 0, _NOT_RECORDED, []
+            at = _HEAD.size
+            expected = 0
+            retired = _NOT_RECORDED
+            members = []
             if version > 1:
                 (expected,) = _EXPECTED_VOTERS.unpack_from(data, at)
                 at += _EXPECTED_VOTERS.size

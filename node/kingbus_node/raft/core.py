@@ -121,7 +121,8 @@ class Raft:
         self.leader: str | None = None
         self.leadership: Leadership | None = None
         state = storage.hard_state()
-        self.term, self.vote = state.term, state.vote
+        self.term = state.term
+        self.vote = state.vote
         self.commit_index = storage.commit_floor
         self.durable_index = self._last_index_at_start = storage.last_index
         self.peers: set[str] = set()
@@ -234,7 +235,8 @@ class Raft:
         voter commits without limit, so its log is tested whatever its length.
         Simulation: ``diverge-by-index``, case diverged-log.
         """
-        index, members = greeting.history.both_voters_index, self.configuration
+        index = greeting.history.both_voters_index
+        members = self.configuration
         if not index or self.data_dir.identity.outdated or members.is_or_was_voter(peer, greeting.incarnation):
             return False
         if 0 in members.retired:  # the list is incomplete, so the peer may have been a voter
@@ -558,8 +560,11 @@ class Raft:
         """
         self.storage.save_hard_state(HardState(term, vote))
         if term != self.term:
-            self._received, self._reported, self._leader_clock = self.commit_index, 0, 0
-        self.term, self.vote = term, vote
+            self._received = self.commit_index
+            self._reported = 0
+            self._leader_clock = 0
+        self.term = term
+        self.vote = vote
 
     def _become_follower(self, term: int, leader: str | None) -> None:
         if term > self.term:

@@ -61,7 +61,8 @@ class DurableProgress:
     def merge(self, other: DurableProgress) -> DurableProgress:
         """Return the furthest progress that this report and `other`, about the same incarnation, show together."""
         acknowledged = max((report.term, report.acknowledged) for report in (self, other))[1]
-        term, committed = max(self.term, other.term), max(self.committed, other.committed)
+        term = max(self.term, other.term)
+        committed = max(self.committed, other.committed)
         return replace(self, term=term, committed=committed, acknowledged=acknowledged)
 
 
@@ -170,7 +171,8 @@ class DataDirectory:
 
         Simulation: ``ignore-rollback``, case restored-disk.
         """
-        last, incarnation = self._storage.last_index, self.identity.incarnation
+        last = self._storage.last_index
+        incarnation = self.identity.incarnation
         return any(
             last < seen.committed or (term, last) < (seen.term, seen.acknowledged)
             for seen in history.incarnations

@@ -224,7 +224,8 @@ class Leadership:
 
     def propose(self, proposals: Sequence[Proposal]) -> int:
         self._check_writable()
-        first, term = self._storage.last_index + 1, self._raft.term
+        first = self._storage.last_index + 1
+        term = self._raft.term
         self._raft.append_own([p.to_entry(index, term) for index, p in enumerate(proposals, first)])
         return self._storage.last_index
 
@@ -272,7 +273,8 @@ class Leadership:
 
     def _send_entries(self, progress: Progress) -> None:
         """Pipeline entries up to the window, which bounds memory (10.2.2). Simulation: ``no-window``, seed 7."""
-        raft, storage = self._raft, self._storage
+        raft = self._raft
+        storage = self._storage
         if progress.full and self._withholds_entries(progress):
             return
         if progress.mode is Mode.PROBE and not progress.probe_sent:
@@ -414,7 +416,8 @@ class Leadership:
             raise ChangeRefusedError("the new leader has not committed an entry in its term yet: try again shortly")
         if raft.configuration_index > raft.commit_index:
             raise ChangeRefusedError(f"the membership change in entry {raft.configuration_index} is not committed yet")
-        before, after = set(raft.configuration.voters), set(wanted.voters)
+        before = set(raft.configuration.voters)
+        after = set(wanted.voters)
         changed = before ^ after
         if len(changed) > 1 and not (before == {raft.address} and len(after) == 3 and before < after):
             raise ChangeRefusedError(f"only one voter can be added or removed at a time: {', '.join(sorted(changed))}")
@@ -544,7 +547,8 @@ class Leadership:
         a transfer waits for them. With `at_once` it cannot wait, so only a voter with the whole log outranks a witness.
         A slow voter comes after the others of its kind.
         """
-        raft, last = self._raft, self._storage.last_index
+        raft = self._raft
+        last = self._storage.last_index
         candidates = [
             (
                 member.priority >= 0
@@ -689,7 +693,8 @@ class Leadership:
 
     def _would_be_slow(self, progress: Progress) -> bool:
         """Return whether a follower's pace cancels its priority. Simulation: ``prefer-slow-voter``, case slow-disk."""
-        pace, own = Pace.decode(progress.pace), Pace.decode(self._raft.pace)
+        pace = Pace.decode(progress.pace)
+        own = Pace.decode(self._raft.pace)
         return pace is not None and own is not None and (pace.backs_off or pace.slower_than(own) is not None)
 
     def _voter_paces(self) -> dict[str, Pace]:

@@ -112,13 +112,16 @@ class PaceMeter:
     def __init__(self, raft: Paced, now: float, cpu: float) -> None:
         self.deadline = now + TICK_SECONDS
         self._raft = raft
-        self._period, self._period_start, self._cpu = _Period(), now, cpu
+        self._period = _Period()
+        self._period_start = now
+        self._cpu = cpu
         self._recent: deque[_Period] = deque(maxlen=PERIODS)
         self._with_syncs: deque[_Period] = deque(maxlen=PERIODS)  # an idle second says nothing about the disk
         self._summary = self._summarize()
         self._sync_start: float | None = None
         self._stall = 0.0
-        self._backoff, self._backoff_end = 0.0, -math.inf
+        self._backoff = 0.0
+        self._backoff_end = -math.inf
 
     def record_size(self, size: int) -> None:
         """Record that a sync of `size` bytes is starting. Small ones need not be reported."""
@@ -154,11 +157,14 @@ class PaceMeter:
         self._recent.append(period)
         if period.syncs:
             self._with_syncs.append(period)
-        self._period, self._period_start, self._cpu = _Period(), now, cpu
+        self._period = _Period()
+        self._period_start = now
+        self._cpu = cpu
         self._summary = self._summarize()
 
     def _summarize(self) -> Pace:
-        recent, with_syncs = self._recent, self._with_syncs
+        recent = self._recent
+        with_syncs = self._with_syncs
         best_sync, sync = self._best_and_typical(with_syncs, [each.syncing / each.syncs for each in with_syncs])
         best_delay, delay = self._best_and_typical(recent, [each.delay / each.ticks for each in recent])
         longest = _milliseconds(max((each.longest_sync for each in recent), default=0.0))
@@ -177,7 +183,8 @@ class PaceMeter:
 
     def _is_loaded(self, periods: deque[_Period]) -> bool:
         """Return whether the node was under high load. Simulation: ``ignore-load``, case busy-leader."""
-        cpu, seconds = sum(each.cpu for each in periods), sum(each.seconds for each in periods)
+        cpu = sum(each.cpu for each in periods)
+        seconds = sum(each.seconds for each in periods)
         return cpu > BUSY_CORES * seconds or any(each.has_bulk for each in periods)
 
     def _back_off(self, now: float) -> None:

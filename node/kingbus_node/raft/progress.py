@@ -139,11 +139,13 @@ class Progress:
         start. If that took at most `timeout` seconds, the follower lags by no more than that.
         """
         if not self._round_end:
-            self._round_end, self._round_start = max(last_index, 1), now
+            self._round_end = max(last_index, 1)
+            self._round_start = now
         in_time = now - self._round_start <= timeout
         if self.match >= self._round_end:
             self.keeps_up = in_time
-            self._round_end, self._round_start = last_index, now
+            self._round_end = last_index
+            self._round_start = now
         elif not in_time:
             self.keeps_up = False
 

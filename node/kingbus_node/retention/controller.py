@@ -123,8 +123,10 @@ class RetentionController(Background):
             return NOTHING
         leader_term = self._cluster.leader_term()
         with self._lock:
-            policy, now = self.policy, time.time()
-            segments, free_bytes = self._planner.segments(now), self._space.free_bytes()
+            policy = self.policy
+            now = time.time()
+            segments = self._planner.segments(now)
+            free_bytes = self._space.free_bytes()
             self._track_segments(segments)
             archived = self._archive.archived_index()
             self.at_risk = (
@@ -180,7 +182,8 @@ class RetentionController(Background):
 
     def _max_log_size(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return how many bytes of log fit both on this disk and on a majority of the disks."""
-        own, others = sum(seg.bytes for seg in segments) + free_bytes, self._disks.capacity()
+        own = sum(seg.bytes for seg in segments) + free_bytes
+        others = self._disks.capacity()
         own -= int(LOW_SPACE_FACTOR * self.policy.min_free_bytes)
         return own if others is None else min(own, others)
 
@@ -245,7 +248,8 @@ class RetentionController(Background):
         self._catch_up()
         with self._lock:
             plan = self._planner.plan_to_file(to) if to is not None else self._planner.plan_before(before or 0.0)
-            first, archived = self._log.retained_index, self._archive.archived_index() or 0
+            first = self._log.retained_index
+            archived = self._archive.archived_index() or 0
             if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
                 return 0
             if plan.oldest.start_index > archived + 1:
@@ -313,7 +317,8 @@ class RetentionController(Background):
             )
 
     def _run(self) -> None:
-        last_error, queried = "", time.monotonic()
+        last_error = ""
+        queried = time.monotonic()
         while not self._stopping.wait(self._interval):
             if self._cluster.is_leader and time.monotonic() - queried >= CLOCK_INTERVAL:
                 self._source_clock(_CLOCK_TIMEOUT)

@@ -51,10 +51,12 @@ def required_indexes(
     sent = [r.index for r in readers if r.seconds < policy.keep_for_replicas_for]
     if not sent:
         return []
-    position, left = min(sent), MARGIN
+    position = min(sent)
+    left = MARGIN
     for segment in reversed([r for r in segments if r.first_index <= position][:-1]):
         if left > 0:
-            position, left = segment.first_index, left - segment.bytes
+            position = segment.first_index
+            left = left - segment.bytes
     return [position]
 
 
@@ -79,7 +81,8 @@ def _time_to_expiry(index: int, segments: Sequence[SegmentUse], policy: Retentio
     if not any((seg.file_start or 0) > index for seg in segments):
         return math.inf
     begins = max((at for at, seg in enumerate(segments) if (seg.file_start or math.inf) <= index), default=0)
-    own, since = segments[begins], sum(seg.bytes for seg in segments[begins + 1 :])
+    own = segments[begins]
+    since = sum(seg.bytes for seg in segments[begins + 1 :])
     by_age = math.inf if policy.max_age is None else policy.max_age - own.age
     if policy.max_bytes is None or not since:
         return by_age

@@ -58,7 +58,8 @@ class PurgePlanner:
         """Return each segment's size and age, oldest first. `now` is in Unix seconds; by default the current time."""
         now = time.time() if now is None else now
         settled = self._log.commit_index  # the catalogue has every file up to this index
-        state, files = self._log.state, self._log.segment_files()
+        state = self._log.state
+        files = self._log.segment_files()
         known, self._cache = self._cache, {}
         found: list[SegmentUse] = []
         written = now
@@ -88,7 +89,8 @@ class PurgePlanner:
     @retry_after_repair
     def plan_at(self, index: int) -> PurgePlan:
         """Plan a purge up to the binlog file that begins at entry `index`. Raises StoreError if there is none."""
-        state, file = self._log.state, None
+        state = self._log.state
+        file = None
         catalogue, newest = self._catalogue(state)
         if state.oldest_file <= newest:
             file = catalogue.first_file_from(index, state.oldest_file, newest)
@@ -115,7 +117,8 @@ class PurgePlanner:
         Clients control event timestamps, so an event counts as no older than those before it. Files that are only in
         the archive are not inspected: they are purged together with local files, or not at all.
         """
-        state, written = self._log.state, 0
+        state = self._log.state
+        written = 0
         catalogue, newest = self._catalogue(state)
         if state.oldest_file >= newest:
             return None
@@ -133,7 +136,8 @@ class PurgePlanner:
 
     def _newest_event(self, first: int, last: int) -> int:
         """Return the newest event time in entries `first` to `last`, ignoring any over a day ahead (SET TIMESTAMP)."""
-        latest, found = int(time.time()) + _DAY, 0
+        latest = int(time.time()) + _DAY
+        found = 0
         while first <= last:
             stamps = self._log.records_from(first, last)["timestamp"]
             found = max(found, int(stamps[stamps <= latest].max(initial=0)))
@@ -142,7 +146,8 @@ class PurgePlanner:
 
     def _plan_up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | PurgeBlocked | None:
         positions = sorted(replicas)
-        wanted, readers = file_id, 0
+        wanted = file_id
+        readers = 0
         catalogue, newest = self._catalogue(state)
         if positions:
             after = catalogue.first_file_from(positions[0] + 1, state.oldest_file, newest)

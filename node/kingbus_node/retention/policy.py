@@ -59,7 +59,8 @@ def decide(
     """Decide what to purge. `segments` are oldest first, and end with the one being written. `replicas` has the oldest
     entry that each connected replica still needs.
     """
-    aged, sized = _expired_by_age(segments, policy.max_age), _expired_by_size(segments, policy.max_bytes)
+    aged = _expired_by_age(segments, policy.max_age)
+    sized = _expired_by_size(segments, policy.max_bytes)
     expired = max(aged, sized)
     if not expired:
         return NOTHING
@@ -100,7 +101,8 @@ def _expired_by_size(segments: Sequence[SegmentUse], max_bytes: int | None) -> i
     """Return how many segments must be purged for the rest to fit, or as many as possible if that is not enough."""
     if max_bytes is None:
         return 0
-    left, best = sum(segment.bytes for segment in segments), 0
+    left = sum(segment.bytes for segment in segments)
+    best = 0
     for number, segment in enumerate(segments):
         if number and segment.file_start is not None:
             best = number

@@ -148,7 +148,8 @@ class ClientChannel:
         if self.compression is not None:
             buffers = self.compression.deflate(buffers)
         if self._unsent:
-            buffers, self._unsent = [self._unsent, *buffers], b""
+            buffers = [self._unsent, *buffers]
+            self._unsent = b""
         try:
             if self._tls is not None:
                 self._send_tls(buffers)
@@ -314,7 +315,8 @@ class ClientChannel:
         while not self._inflated:
             chunk = self.compression.inflate() or self.compression.inflate(self._recv_plain(_CHUNK))
             self._inflated = memoryview(chunk)
-        data, self._inflated = self._inflated[:size], self._inflated[size:]
+        data = self._inflated[:size]
+        self._inflated = self._inflated[size:]
         if not self._inflated:
             self._inflated = memoryview(b"")  # an empty slice would keep the whole frame in memory
         return bytes(data)

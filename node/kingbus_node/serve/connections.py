@@ -194,7 +194,8 @@ class ConnectionTable:
     def start_dump(self, report: ReplicaReport, cell: int | None) -> set[int]:
         """Record a dump. Return the other workers that have a dump of the same replica."""
         connection = self._connections[report.connection_id]
-        connection.dump, connection.cell = report, cell
+        connection.dump = report
+        connection.cell = cell
         if report.is_filtered_replica:
             self._filtered = bounded(self._filtered | {report.identity: report.user})
         return {
@@ -230,7 +231,8 @@ class ConnectionTable:
             if code:
                 self.dump_errors = self.dump_errors + Counter([code])
             if connection.dump is not None:
-                report, connection.dump = self._complete(connection, connection.dump), None
+                report = self._complete(connection, connection.dump)
+                connection.dump = None
                 self._saved_bytes_ended += report.saved_bytes
                 report = replace(report, error=error[: limits.ERROR_TEXT], needs_purged=needs_purged)
                 self._record(replace(report, sent_bytes=sent, current_index=0, last_seen=time.time()))
@@ -304,7 +306,8 @@ class ConnectionTable:
     def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
         with self.lock:
-            connected, since = {report.identity for report in self._dumps()}, time.time() - _DISCONNECTED_TTL
+            connected = {report.identity for report in self._dumps()}
+            since = time.time() - _DISCONNECTED_TTL
             return [
                 report
                 for report in self._disconnected.values()

@@ -40,13 +40,15 @@ def ensure_keys(directory: Path, *, certificate: bool) -> None:
         from kingbus_node.util.pki import key_to_pem  # slow to import, and needed on the first start only
 
         _write(directory / PRIVATE_KEY, key_to_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
-    public, pem = directory / PUBLIC_KEY, RsaPair(directory).public_pem
+    public = directory / PUBLIC_KEY
+    pem = RsaPair(directory).public_pem
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
     if certificate and not _is_usable(directory, _check_certificate):
         from kingbus_node.util.pki import issue_self_signed, key_to_pem
 
-        ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
+        ca_key = rsa.generate_private_key(65537, _BITS)
+        server_key = rsa.generate_private_key(65537, _BITS)
         ca, server = issue_self_signed(ca_key, server_key)
         _write(directory / CA_CERTIFICATE, ca, secret=False)
         _write(directory / SERVER_CERTIFICATE, server, secret=False)

@@ -89,7 +89,9 @@ class ReadLease(Background):
         consensus = self._consensus
         contacts = self._contacts
         contacts.append((consensus.contact, consensus.known_commit_index))  # the index must be read after the contact
-        committed, caught_up_at, oldest = consensus.commit_index, self._caught_up_at, self._clock() - self._duration
+        committed = consensus.commit_index
+        caught_up_at = self._caught_up_at
+        oldest = self._clock() - self._duration
         while contacts and (contacts[0][1] <= committed or contacts[0][0] < oldest):
             contact, known = contacts.popleft()
             if known <= committed:

@@ -54,7 +54,8 @@ class ReplicaHistory(Background):
         return [time.time(), adapter(_Reports).dump_python(self._all_replicas(), mode="json")]
 
     def _run(self) -> None:
-        polls, known = 0, set[str]()
+        polls = 0
+        known = set[str]()
         while not self._stopping.wait(_POLL_INTERVAL):
             polls += 1
             connected = {report.identity for report in self._replicas.replicas()}

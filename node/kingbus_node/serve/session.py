@@ -278,7 +278,8 @@ class ClientSession:
 
     def _new_greeting(self, offered: Capability, plugin: Plugin) -> ServerGreeting:
         """Return the greeting, with the collation and modes that the source's has."""
-        view, read = self._server.view, self._sql.variables.read_or_default
+        view = self._server.view
+        read = self._sql.variables.read_or_default
         collation = greeting_collation(format_value(read("collation_server")))
         status = greeting_flags(
             format_value(read("sql_mode")), autocommit=bool(read("autocommit")), mariadb=view.mariadb
@@ -567,7 +568,8 @@ class ClientSession:
             size += len(packet)
             if size >= _RESULT_CHUNK:
                 self._channel.send_packets(chunk)
-                chunk, size = [], 0
+                chunk = []
+                size = 0
         self._channel.send_packets(chunk)
 
     def _statistics(self) -> bytes:

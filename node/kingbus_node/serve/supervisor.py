@@ -93,7 +93,10 @@ class Supervisor:
 
         Raises UsersError, TlsError or OSError if the settings are unusable, and then leaves nothing running.
         """
-        options, self._backend, self._storage, self._finder = self._options, backend, storage, finder
+        options = self._options
+        self._backend = backend
+        self._storage = storage
+        self._finder = finder
         ensure_keys(options.keys_dir, certificate=options.tls_certificate is None)
         if not load_users(options.users_file)[0]:
             logger.warning("no client can log in: serve.users_file %s has no users", options.users_file)
@@ -190,7 +193,8 @@ class Supervisor:
                 self._ready[slot].notify(WorkerCommands.evict, report.uuid, report.server_id)
 
     def admit_query(self, conn_id: int) -> Route:
-        route, limit = self._backend.query_route(), self._options.max_query_connections
+        route = self._backend.query_route()
+        limit = self._options.max_query_connections
         with self.connections.lock:
             if len(self.connections.query_routes) >= limit:
                 raise UnavailableError(f"this node has reached serve.max_query_connections ({limit})")
@@ -225,7 +229,8 @@ class Supervisor:
                     next_accept = next_check = time.monotonic() + _CHECK_INTERVAL
 
     def _accept(self) -> None:
-        table, limit = self.connections, self._options.max_connections
+        table = self.connections
+        limit = self._options.max_connections
         if len(table) >= limit:
             for control in self._ready.copy().values():  # first process pending logins and disconnects
                 with contextlib.suppress(ControlClosedError):
@@ -253,7 +258,8 @@ class Supervisor:
         if not routes:
             return
         try:
-            destination, reason = self._backend.query_route().destination, "the source has changed"
+            destination = self._backend.query_route().destination
+            reason = "the source has changed"
         except UnavailableError as exc:
             destination, reason = None, str(exc)
         for conn_id in (conn_id for conn_id, known in routes.items() if known != destination):

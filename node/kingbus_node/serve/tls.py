@@ -41,14 +41,17 @@ class TlsContext(ReloadingFile[ServerContext]):
 
     def __init__(self, certificate: Path, key: Path, ca: Path | None) -> None:
         """Load the files. Raises `TlsError`."""
-        self._certificate, self._key, self._ca = certificate, key, ca
+        self._certificate = certificate
+        self._key = key
+        self._ca = ca
         files = (certificate, key) if ca is None else (certificate, key, ca)
         super().__init__(files, self._create, TlsError, "the certificate", logger, interval=_CHECK_SECONDS)
 
     def _create(self) -> ServerContext:
         context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        certificate, key = self._certificate, self._key
+        certificate = self._certificate
+        key = self._key
         try:
             pem.load_certificate(context, certificate, key)
             if (leaf := _LEAF.search(pem.read_pem(certificate))) is not None:

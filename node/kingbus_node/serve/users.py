@@ -294,7 +294,8 @@ def _stray_files(unlisted: Mapping[str, User], listed: Mapping[str, User], missi
 
 
 def _is_similar(first: str, second: str) -> bool:
-    first, second = first.lower(), second.lower()
+    first = first.lower()
+    second = second.lower()
     return (
         first.partition(".")[0] == second.partition(".")[0]
         or sorted(first) == sorted(second)
@@ -328,7 +329,8 @@ def _parse_user(where: Callable[[str], str], item: object, directory: Path) -> t
     if len(given) != 1:
         found = " and ".join(given) or "none"
         raise UsersError(f"{where('')} ({user}): expected one of {', '.join(_CREDENTIAL_KEYS)}, found {found}")
-    kind, credential = given[0], item[given[0]]
+    kind = given[0]
+    credential = item[given[0]]
     if not isinstance(credential, str):
         raise UsersError(
             f"{where(kind)} ({user}): expected a string (put it in quotes), found {_describe_type(credential)}"

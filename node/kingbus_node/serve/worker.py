@@ -285,7 +285,9 @@ class Worker:
                 dump.request_stop(StopReason.DUPLICATE)
 
     def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: ClientChannel) -> None:
-        code, reason, purged = 0, "", False
+        code = 0
+        reason = ""
+        purged = False
         try:
             if self._stop_deadline is not None or self._lease_error() is not None:
                 raise shutting_down()
@@ -365,7 +367,8 @@ class Worker:
         if not dumps:
             return {}
         for dump in dumps:
-            info, user = dump.info, self._server.users.find(dump.info.user)
+            info = dump.info
+            user = self._server.users.find(dump.info.user)
             if user is None or info.credential is None:  # the dump of a removed user is about to end
                 continue
             info.has_old_password = user.has_replaced(info.credential)
@@ -381,7 +384,8 @@ class Worker:
             return self._report_dumps(dumps, reported, state)
 
     def _end_removed_users(self, sessions: Sequence[ClientSession]) -> None:
-        now, users = time.monotonic(), {session.info.user for session in sessions} - {""}
+        now = time.monotonic()
+        users = {session.info.user for session in sessions} - {""}
         self._removed = {user: self._removed.get(user, now) for user in users if self._server.users.find(user) is None}
         for session in sessions:
             if now - self._removed.get(session.info.user, now) >= _REMOVED_SECONDS:
@@ -399,7 +403,8 @@ class Worker:
             index = dump.index
             last = reported.get(dump.id)
             dump.racing = min(index - (0 if last is None else last.entry), end - index) >= _RACING_ENTRIES
-            acks, login = dump.acknowledged.count, (dump.info.has_old_password, dump.info.stale_login)
+            acks = dump.acknowledged.count
+            login = (dump.info.has_old_password, dump.info.stale_login)
             position = current[dump.id] = _Reported(
                 dump.file, dump.position, index, acks, min(index, end), dump.racing, login
             )
@@ -418,7 +423,8 @@ class Worker:
 
 
 def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
-    info, registration = dump.info, dump.info.registration
+    info = dump.info
+    registration = dump.info.registration
     tables = "" if info.tables is None else str(info.tables)
     return ReplicaReport(
         connection_id=dump.id,

@@ -235,7 +235,9 @@ class Batcher:
             len(found.packets),
             found.transactions,
         )
-        self._pos, self._skip_to, self._got_transaction = found.end_pos, None, True
+        self._pos = found.end_pos
+        self._skip_to = None
+        self._got_transaction = True
         counters = self._counters
         counters.events += len(found.packets)
         counters.bytes += len(found.payload)
@@ -284,7 +286,8 @@ class Batcher:
         """Verify the block's checksums. Returns which events have one, and the index of the first corrupt event: None
         if there is none, `_IN_EARLIER_BLOCK` if it started in an earlier block.
         """
-        events, packets = block.events, block.packets
+        events = block.events
+        packets = block.packets
         self._fix_edited_checksums(block)
         has_checksum, self._algorithm = events.checksummed(block.buffer, self._algorithm)
         if not has_checksum[events.type == EventType.FORMAT_DESCRIPTION].all():
@@ -409,7 +412,8 @@ class Batcher:
             count = min(len(data), len(self._chunk))
             if not np.array_equal(np.frombuffer(data[:count], np.uint8), np.frombuffer(self._chunk[:count], np.uint8)):
                 raise self._diverged("the source's bytes differ from those in the log at the same position")
-            data, self._chunk = data[count:], self._chunk[count:]
+            data = data[count:]
+            self._chunk = self._chunk[count:]
 
     def _diverged(self, what: str) -> Diverged:
         where = f" (after position {self._pos})" if self._pos else ""
@@ -462,7 +466,8 @@ class Batcher:
             self._builder.add_whole(block.pending_entry(low + at, low + stop, ends[at:stop], delta, known - done))
             if full < len(stops):
                 self._builder.close_whole()
-            at, done = stop, known
+            at = stop
+            done = known
         if at < high - low:
             self._append_open(block, low + at, high, ends[at:])
 
@@ -546,7 +551,8 @@ class Batcher:
 
     def _process_special(self, block: FrameEvents, i: int, has_checksum: bool) -> None:
         events = block.events
-        kind, log_pos = int(events.type[i]), int(events.log_pos[i])
+        kind = int(events.type[i])
+        log_pos = int(events.log_pos[i])
         artificial = bool(events.flags[i] & EventFlag.ARTIFICIAL)
         if block.is_partial(i + 1):
             raise StreamError(f"expected {type_name(kind)} in one packet, found one of {int(events.size[i])} bytes")
@@ -588,11 +594,13 @@ class Batcher:
             raise StreamError(f"expected events of {self._file}, found another FORMAT_DESCRIPTION at {self._pos}")
         (name, position), self._announced = self._announced, None
         head = FIRST_POSITION + len(event)
-        last_file, wanted = self._plan.last_file, self._plan.position
+        last_file = self._plan.last_file
+        wanted = self._plan.position
         if name == self._file and position >= self._pos and not (self._tracker.open or self._builder.fragmented):
             # The source is another Kingbus cluster, and reports a range that its own source skipped.
             self._drop(block, i)
-            self._pos, self._skip_to = position, None
+            self._pos = position
+            self._skip_to = None
             return
         if self._file == "" and last_file is not None and name == self._known_name:
             self._file = self._builder.source_name = name
@@ -600,7 +608,8 @@ class Batcher:
                 raise self._diverged("its FORMAT_DESCRIPTION event, which holds the file's creation time, differs")
             if wanted is not None and position != wanted:
                 raise self._diverged(f"asked for position {wanted}, the source begins at {position}")
-            self._log_end, self._closed = last_file.file.end_pos, False
+            self._log_end = last_file.file.end_pos
+            self._closed = False
             self._pos = max(head, position)
             self._tracker.feed(block.buffer, block.slice(i, i + 1))
             self._drop(block, i)
@@ -621,10 +630,13 @@ class Batcher:
         self._builder.close_whole()
         self._served = served_name(name, self._served, self._known_name)
         # Other threads read the name and then the position. They must not get the new name with the old position.
-        self._pos, self._skip_to = head, None
+        self._pos = head
+        self._skip_to = None
         self._file = self._builder.source_name = self._known_name = name
         self._builder.file_id += 1
-        self._log_end, self._closed, self._repeated = 0, False, None
+        self._log_end = 0
+        self._closed = False
+        self._repeated = None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
         pending = block.pending_entry(i, i + 1, np.array([head]))
         pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
@@ -658,7 +670,8 @@ class Batcher:
         base = self._plan.base
         if isinstance(base, GtidSet) and isinstance(before, GtidSet):
             before = base | before
-        self._base, self._awaits_base = before, False
+        self._base = before
+        self._awaits_base = False
 
 
 def _with_log_pos(event: bytes, log_pos: int) -> bytes:

@@ -131,7 +131,8 @@ def check_and_register(
     `heartbeat`: its longest period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     `register`: false for a check beside a running dump, whose entry in SHOW REPLICAS would be replaced.
     """
-    flavor, version = connection.dialect.flavor, connection.dialect.version_text
+    flavor = connection.dialect.flavor
+    version = connection.dialect.version_text
     for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
         if wanted not in (None, "auto", flavor):
             raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")

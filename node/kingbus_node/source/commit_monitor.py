@@ -110,7 +110,8 @@ class CommitMonitor:
 
     def _run(self) -> None:
         while not self._interrupter.stopped.is_set():
-            target, (refused, until) = None, self._refused
+            target = None
+            (refused, until) = self._refused
             try:
                 target = self._target()
                 if target is None or (target == refused and time.monotonic() < until):
@@ -155,7 +156,9 @@ class CommitMonitor:
 
     def _sample(self, server: ServerConnection, counters: CommitCounters, *, is_quiet: bool) -> Sample:
         """Add the details to the counters. If a system table hangs, do without those tables until the stall is over."""
-        started, written, age = time.monotonic(), None, 0
+        started = time.monotonic()
+        written = None
+        age = 0
         try:
             sessions = self._sessions(server) if is_quiet else WaitingSessions()
             if self._reads_tables:
@@ -195,7 +198,8 @@ class CommitMonitor:
             server.set_timeout(_TIMEOUT)
 
     def _connect(self, settings: SourceSettings, identity: str | None) -> ServerConnection:
-        endpoint, account = settings.endpoints[0], admin_settings(settings)
+        endpoint = settings.endpoints[0]
+        account = admin_settings(settings)
         login = endpoint, account.user, account.user_file
         if self._connection is None or self._login != login or identity not in (None, self._identity):
             self._disconnect()
@@ -205,7 +209,9 @@ class CommitMonitor:
             self._connection.set_timeout(_TIMEOUT)
             if identity is not None:
                 check_identity(self._connection, identity)
-            self._login, self._identity, self._sees_binlog = login, identity, True
+            self._login = login
+            self._identity = identity
+            self._sees_binlog = True
             self._sees_sessions = self._sees_bytes = read_grants(self._connection).has("PROCESS")
         return self._connection
 

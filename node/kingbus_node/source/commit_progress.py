@@ -77,7 +77,9 @@ class ProgressTracker:
     def observe(self, sample: Sample) -> CommitProgress:
         if self._last is not None and self._last.is_blocked != sample.is_blocked:
             self._last = None  # their counters cannot be compared
-        has_moved, last, now = self.has_moved(sample.counters), self._last or sample, sample.time
+        has_moved = self.has_moved(sample.counters)
+        last = self._last or sample
+        now = sample.time
         self._last = sample
         known = {} if has_moved else self._unfinished
         self._unfinished = {name: known.get(name, now) for name in _unfinished_io(last, sample)}
@@ -123,7 +125,8 @@ def _unfinished_io(last: Sample, sample: Sample) -> Iterator[str]:
 
 
 def _queues(sample: Sample) -> Iterator[tuple[str, IoQueue]]:
-    counters, sessions = sample.counters, sample.sessions or WaitingSessions(are_busy=True)
+    counters = sample.counters
+    sessions = sample.sessions or WaitingSessions(are_busy=True)
     awaits_redo = counters.has_unflushed_redo and sessions.commit is Stage.BEFORE_BINLOG
     yield "redo", IoQueue(counters.redo.is_pending or awaits_redo, counters.redo.done)
     if sessions.are_busy:  # or the long sync at the end of an ALTER TABLE would count, although it holds up nobody
@@ -132,7 +135,8 @@ def _queues(sample: Sample) -> Iterator[tuple[str, IoQueue]]:
 
 
 def _cause_in_server(last: Sample, sample: Sample) -> WaitsFor | None:
-    counters, sessions = sample.counters, sample.sessions or WaitingSessions()
+    counters = sample.counters
+    sessions = sample.sessions or WaitingSessions()
     if sessions.commit is not None or sample.is_blocked:
         return WaitsFor.SERVER
     if sessions.locked:

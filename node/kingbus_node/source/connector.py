@@ -136,7 +136,8 @@ class Connector:
             return None
         if (session := self._standby.take(self._settings)) is None:
             return None
-        connection, context = session.connection, self._context
+        connection = session.connection
+        context = self._context
         try:
             with closing(session):
                 connection.track(context.interrupter)
@@ -154,7 +155,9 @@ class Connector:
         return OpenedDump(link, info, plan, changes)
 
     def _open_with_login(self, endpoint: Address, timeout: float) -> OpenedDump:
-        context, settings, log = self._context, self._settings, self._log
+        context = self._context
+        settings = self._settings
+        log = self._log
         with closing(self._log_in(endpoint, timeout)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:
                 raise OtherServer(f"{endpoint} did not lead to the expected server, {wanted}")
@@ -184,7 +187,10 @@ class Connector:
         self, connection: ServerConnection, info: SourceInfo, replica: ReplicaIdentity, known: _GtidPositions
     ) -> tuple[SourceInfo, DumpPlan]:
         """Plan the dump, or refuse a source that does not continue the log."""
-        settings, log, switch, same = self._settings, self._log, self._pending_switch(), self._is_same(info)
+        settings = self._settings
+        log = self._log
+        switch = self._pending_switch()
+        same = self._is_same(info)
         connection.set_timeout(QUERY_TIMEOUT)
         refuse_unequal_gtids(connection.endpoint, info, log.state.metadata.source)
         if switch is None:
@@ -208,7 +214,8 @@ class Connector:
 
     def _log_in(self, endpoint: Address, timeout: float) -> ServerConnection:
         """Connect. On a full source, give the poller a few seconds to get in first: see `reserved_connection`."""
-        settings, interrupter = self._settings, self._context.interrupter
+        settings = self._settings
+        interrupter = self._context.interrupter
 
         def connect() -> ServerConnection:
             connection = ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track, timeout)
@@ -231,7 +238,10 @@ class Connector:
         def position(file: str, offset: int) -> MariadbState | None:
             return known[file, offset] if (file, offset) in known else read_gtid_position(connection, file, offset)
 
-        log, state, start, switch = self._log, self._log.state, self._settings.start, self._pending_switch()
+        log = self._log
+        state = self._log.state
+        start = self._settings.start
+        switch = self._pending_switch()
         file_is_gone = self._purged_file == (info.identity, state.file_id)
         reset_log = switch is not None and switch.reset_log
         self.by_position = info.gtid_mode != GTIDS_ON or (state.metadata.by_position and not reset_log)

@@ -108,7 +108,8 @@ class IngestDump:
 
     def run(self) -> NoReturn:
         """Receive events until an exception ends the dump. No proposal is in progress afterwards."""
-        plan, state = self._plan, self._context.log.state
+        plan = self._plan
+        state = self._context.log.state
         self._status.record_dump(self._batcher)
         try:
             self._receive()
@@ -161,7 +162,8 @@ class IngestDump:
 
     def _parse(self, count: int) -> None:
         """Pass the whole packets to the batcher, after the framer has received `count` more bytes."""
-        batcher, frame = self._batcher, self._framer.frame()
+        batcher = self._batcher
+        frame = self._framer.frame()
         self._trickled += count
         if len(frame.packets) or self._trickled >= TRICKLE:
             self._status.last_contact, self._trickled = time.monotonic(), 0
@@ -206,7 +208,8 @@ class IngestDump:
 
     def _go_live(self, lend: Lender) -> None:
         """Lend the connection to the Raft loop until the loop returns it or the source stays silent for too long."""
-        returned, stopped = self._context.returned, self._context.interrupter.stopped
+        returned = self._context.returned
+        stopped = self._context.interrupter.stopped
         returned.clear()
         live = LiveIngest(self._link, self._batcher, self._acks, self._status.record_progress, returned)
         self._status.drained = True

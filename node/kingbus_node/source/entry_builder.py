@@ -136,8 +136,10 @@ class FrameEvents:
     def pending_entry(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> PendingEntry:
         """Return events `low` to `high - 1` as a pending entry. `ends`: their end positions in the source's file."""
         events = self.events
-        begin, end = self.packet_of(low), self.packet_of(high)
-        end_pos, whole = int(ends[-1]), end
+        begin = self.packet_of(low)
+        end = self.packet_of(high)
+        end_pos = int(ends[-1])
+        whole = end
         if self.is_partial(high):
             end_pos -= self.missing
             whole = self.packet_of(high - 1)  # an incomplete event cannot be acknowledged yet

@@ -98,7 +98,8 @@ def refuse_drifted_member(log: Log, info: SourceInfo, dumps: ExtraDumps) -> None
 def _read_newest(log: Log) -> _NewestTransaction | None:
     signature = _Signature()
     for index, entry in data_entries(log, log.state):
-        view, has_checksum = memoryview(entry.payload), has_checksums(log, index)
+        view = memoryview(entry.payload)
+        has_checksum = has_checksums(log, index)
         events = [event_of(view, packet) for packet in entry.packets.tolist() if packet < CONTINUATION]
         while events:
             event = events.pop()

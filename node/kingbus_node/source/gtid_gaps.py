@@ -25,7 +25,8 @@ def deleted_domains(log: Log) -> frozenset[int]:
     as on a server built from a backup, is not deleted: see `inherited_state`.
     """
     state = log.state
-    log_gtids, inherited = state.executed, state.metadata.source.inherited
+    log_gtids = state.executed
+    inherited = state.metadata.source.inherited
     if source_identity(state) is None or not isinstance(log_gtids, MariadbState) or inherited is None:
         return frozenset()
     assert state.file is not None
@@ -66,7 +67,8 @@ def connect_state_for(source: ServerGtids, log_gtids: MariadbState) -> MariadbSt
     seen is omitted: all of that domain will be new. If the source lacks a domain's newest GTID, after a forced switch,
     the dump starts after the highest common GTID, or else at the beginning of the domain.
     """
-    source_gtids, starts = MariadbState.expect(source.executed), []
+    source_gtids = MariadbState.expect(source.executed)
+    starts = []
     for newest in log_gtids.position().values():
         if source_gtids.has(newest):
             source_newest = source_gtids.newest(newest.domain) or newest
@@ -92,10 +94,13 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     """Refuse a MariaDB source with errant transactions that the dump would skip. A dump starts after the log's newest
     GTID of each domain, so it misses the source's own transactions with lower sequence numbers.
     """
-    log_gtids, log_purged = MariadbState.expect(state.executed), MariadbState.expect(state.purged)
-    source_gtids, server_id = MariadbState.expect(info.gtids.executed), info.server.server_id
+    log_gtids = MariadbState.expect(state.executed)
+    log_purged = MariadbState.expect(state.purged)
+    source_gtids = MariadbState.expect(info.gtids.executed)
+    server_id = info.server.server_id
     for newest in log_gtids.position().values():
-        sequence, before = source_gtids.last_sequence(newest.domain, server_id), log_purged.newest(newest.domain)
+        sequence = source_gtids.last_sequence(newest.domain, server_id)
+        before = log_purged.newest(newest.domain)
         if (
             sequence is None
             or not source_gtids.has(newest)

@@ -107,7 +107,8 @@ def find_reused_gtid(log: Log, info: SourceInfo, dumps: ExtraDumps) -> str:
 
 
 def _first_missing_index(log: Log, info: SourceInfo) -> int:
-    low, high = log.first_index, log.state.index
+    low = log.first_index
+    high = log.state.index
     while low < high:
         middle = (low + high) // 2
         if compare(info.gtids, log.state_at(middle).executed).unapplied():
@@ -129,7 +130,8 @@ def has_checksums(log: Log, index: int) -> bool:
 def _newest_transaction(log: Log, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
     """Return the log's newest transaction and, for MariaDB, the preceding GTID in the same domain."""
     known: _Transaction | None = None
-    latest, view_change = 0, False
+    latest = 0
+    view_change = False
     for event in _events_newest_first(log):
         header = EventHeader.parse(event)
         latest = max(latest, header.timestamp)
@@ -167,7 +169,8 @@ def _dump_request(
 
 
 def _mysql_request(wanted: Gtid, info: SourceInfo) -> _DumpRequest | None:
-    source_gtids, single = GtidSet.expect(info.gtids.executed), GtidSet()
+    source_gtids = GtidSet.expect(info.gtids.executed)
+    single = GtidSet()
     if wanted.number:
         single.add(wanted.uuid, wanted.number, wanted.tag)
     if not wanted.original_commit_timestamp or not source_gtids.beyond(info.gtids.purged).overlaps(single):
@@ -178,7 +181,8 @@ def _mysql_request(wanted: Gtid, info: SourceInfo) -> _DumpRequest | None:
 def _mariadb_request(
     wanted: MariadbGtid, before: MariadbGtid | None, info: SourceInfo, log_gtids: MariadbState
 ) -> _DumpRequest | None:
-    source_gtids, server_id = MariadbState.expect(info.gtids.executed), info.server.server_id
+    source_gtids = MariadbState.expect(info.gtids.executed)
+    server_id = info.server.server_id
     if not source_gtids.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
@@ -259,7 +263,8 @@ def find_reuse_risk(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collectio
     domain, from its binlogs or gtid_slave_pos. A number below another server's is harmless, except that it permanently
     stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
     """
-    comparison, server_id = compare(info.gtids, log_gtids), info.server.server_id
+    comparison = compare(info.gtids, log_gtids)
+    server_id = info.server.server_id
     if isinstance(log_gtids, GtidSet):
         own = comparison.lost_own_writes(info.server)
         return ReuseRisk(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None

@@ -25,7 +25,8 @@ _INTERVAL: Final = 0.01
 
 def hand_over(link: DumpSocket) -> None:
     """Discard what arrives until the source ends the dump, or for `MAX_HAND_OVER` seconds. Then close `link`."""
-    deadline, discarded = time.monotonic() + MAX_HAND_OVER, memoryview(bytearray(64 << 10))
+    deadline = time.monotonic() + MAX_HAND_OVER
+    discarded = memoryview(bytearray(64 << 10))
     with contextlib.closing(link), contextlib.suppress(Disconnected):
         while (now := time.monotonic()) < deadline:
             link.send_nowait(WAKE_UP)

@@ -55,7 +55,8 @@ def import_recorded_by(changes: Metadata) -> Import | None:
 
 def unlogged_changes(state: LogState, unlogged: GtidSet, since: Checkpoint) -> Changes:
     """Return the metadata that records `unlogged` as the source's unlogged GTIDs; nothing if the log has it already."""
-    metadata, history = state.metadata, state.metadata.reset_file
+    metadata = state.metadata
+    history = state.metadata.reset_file
     before = state.unlogged
     is_current = before == unlogged
     for last in imports_in(metadata)[-1:]:  # a source switch clears the current set, but not the record

@@ -71,7 +71,8 @@ class LiveIngest:
             self._on_commit()
             self.handed_back = bool(self._link.backlog)
         except Exception as error:  # noqa: BLE001 - the reader's thread raises it
-            self.error, self.handed_back = error, True
+            self.error = error
+            self.handed_back = True
         return not self.handed_back
 
     def pull(self, offer: Callable[[Entry], int | None]) -> bool:
@@ -79,7 +80,8 @@ class LiveIngest:
         try:
             self.handed_back = not self._pull(offer)
         except Exception as error:  # noqa: BLE001 - the reader's thread raises it
-            self.error, self.handed_back = error, True
+            self.error = error
+            self.handed_back = True
         return not self.handed_back
 
     def _pull(self, offer: Callable[[Entry], int | None]) -> bool:

@@ -112,13 +112,15 @@ def _numbered_from(state: LogState, info: SourceInfo) -> MariadbState:
     first = info.gtids.first
     if first is None or first.sequence == 1 or info.gtids.purged:
         return MariadbState()
-    log, before = MariadbState.expect(state.executed), first._replace(sequence=first.sequence - 1)
+    log = MariadbState.expect(state.executed)
+    before = first._replace(sequence=first.sequence - 1)
     return MariadbState([before] if log.reaches(first) and not log.has(first) else [])
 
 
 def _mariadb_gap(state: LogState, missing: MariadbState, info: SourceInfo) -> _Gap:
     """Return the transactions after the server's last one in the log, in each domain of `missing`."""
-    log, comparison = MariadbState.expect(state.executed), compare(info.gtids, state)
+    log = MariadbState.expect(state.executed)
+    comparison = compare(info.gtids, state)
     common = comparison.without_errant().highest().union(_numbered_from(state, info))
     abandoned = MariadbState.parse(state.metadata.settings.accept_missing)
     lacked: list[MariadbRange] = []
@@ -143,7 +145,8 @@ def _mariadb_gap(state: LogState, missing: MariadbState, info: SourceInfo) -> _G
 
 
 def _apply(file: str, state: LogState, info: SourceInfo, dumps: ExtraDumps) -> WayToContinue:
-    dialect, comparison = info.dialect, compare(info.gtids, state)
+    dialect = info.dialect
+    comparison = compare(info.gtids, state)
     privileges = " and ".join(dialect.replay_session_privileges)
     text = f"Keep them: apply the file to the source as an administrator (it needs {privileges})."
     if comparison.lost_own_writes(info.server):

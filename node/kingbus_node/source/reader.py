@@ -170,13 +170,18 @@ class SourceReader:
 
     def _try_endpoints(self) -> None:
         """Try the endpoints in turn until the reader is stopped. After a useful connection, start with the first."""
-        endpoints, retry, status = self._settings.endpoints, self._settings.retry, self.tracker
-        backoff, index = Backoff(retry.initial, retry.max), self._first
+        endpoints = self._settings.endpoints
+        retry = self._settings.retry
+        status = self.tracker
+        backoff = Backoff(retry.initial, retry.max)
+        index = self._first
         if (ready := self._connector.standby_endpoint()) is not None:
             index = endpoints.index(ready)
         while not self._stopped.is_set():
             status.endpoint = endpoints[index]
-            started, connections, transactions = time.monotonic(), status.connections, status.counters.transactions
+            started = time.monotonic()
+            connections = status.connections
+            transactions = status.counters.transactions
             if self._attempt(endpoints[index]):
                 continue
             index = (index + 1) % len(endpoints)

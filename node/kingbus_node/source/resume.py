@@ -215,7 +215,8 @@ def plan_by_position(
             )
         return _first_plan(info, server_id, str(binlog_end()) if start == "current" else start)
     refuse_other_server(log.state, info)
-    name, position = last_file.file.source_name, last_file.overlap.position
+    name = last_file.file.source_name
+    position = last_file.overlap.position
     if file_is_gone:
         raise Diverged(
             f"the source does not have {name}, in which the log ends. It has purged that file, or was reset or "
@@ -260,8 +261,11 @@ def _first_plan(info: SourceInfo, server_id: int, start: str) -> DumpPlan:
 
 
 def _mysql_plan(resumption: _Resumption, source_gtids: GtidSet) -> DumpPlan:
-    state, info, last_file = resumption.log.state, resumption.info, resumption.last_file
-    log_gtids, purged = GtidSet.expect(state.executed), GtidSet.expect(info.gtids.purged)
+    state = resumption.log.state
+    info = resumption.info
+    last_file = resumption.last_file
+    log_gtids = GtidSet.expect(state.executed)
+    purged = GtidSet.expect(info.gtids.purged)
     _refuse_missing(resumption)
     forbidden = GtidSet.expect(resumption.accepted) - purged
     if forbidden.overlaps(source_gtids):
@@ -294,8 +298,11 @@ def _mysql_plan(resumption: _Resumption, source_gtids: GtidSet) -> DumpPlan:
 def _mariadb_plan(
     resumption: _Resumption, source_gtids: MariadbState, gtid_position: Callable[[str, int], MariadbState | None]
 ) -> DumpPlan:
-    state, info, last_file = resumption.log.state, resumption.info, resumption.last_file
-    log_gtids, same = MariadbState.expect(state.executed), resumption.same_source
+    state = resumption.log.state
+    info = resumption.info
+    last_file = resumption.last_file
+    log_gtids = MariadbState.expect(state.executed)
+    same = resumption.same_source
     forbidden = tuple(inherited_state(state) if same else log_gtids)
 
     def command(file: str, position: int) -> bytes:
@@ -376,7 +383,8 @@ def _next_file(
 
 def _refuse_missing(resumption: _Resumption) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
-    log, info = resumption.log, resumption.info
+    log = resumption.log
+    info = resumption.info
     log_gtids = log.state.executed
     if log_gtids is None:
         return

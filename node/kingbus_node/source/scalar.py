@@ -100,7 +100,9 @@ class ScalarParser:
 
     def _parse(self, data: bytes, position: int, checksums: bool) -> Transactions | None:
         # One loop without helper calls for the common events: a call per event would double its cost.
-        unpack, event_at, stored_header = self._header.unpack_from, self._event_at, _STORED_HEADER.pack
+        unpack = self._header.unpack_from
+        event_at = self._event_at
+        stored_header = _STORED_HEADER.pack
         trailer = CHECKSUM_LENGTH if checksums else 0
         last_header = len(data) - self._header.size
         gtids: list[Any] = []  # of the flavour's type

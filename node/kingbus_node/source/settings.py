@@ -78,7 +78,8 @@ def effective_settings(config: Config, metadata: Metadata) -> SourceSettings:
     file, which allows that or verifies the server's identity.
     Raises ConfigError if the settings conflict with the rest of this node's configuration.
     """
-    local, stored = config.source, _stored_settings(config, metadata)
+    local = config.source
+    stored = _stored_settings(config, metadata)
     mode = local.tls.mode if _is_laxer(stored, local) else stored.tls.mode
     tls = local.tls.model_copy(update={"mode": mode})
     # With failover, the other endpoints are replicas of this cluster, and may have been retired.
@@ -178,7 +179,8 @@ def with_stopped(config: Config, metadata: Metadata, value: bool) -> StoredSetti
 
 def override_warnings(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
-    local, known = seed(config).configured, _configured(config, metadata)
+    local = seed(config).configured
+    known = _configured(config, metadata)
     if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
     if metadata.reset_file:  # a reset chooses its own start

@@ -132,10 +132,12 @@ class StandbySession:
 
     def _read_mariadb_history(self, log: Log) -> ServerGtids:
         """Read the server's identity, its GTIDs and its GTID position at the log's end, all in one statement."""
-        server, log_gtids = self.checker or self.connection, MariadbState.expect(log.state.executed)
+        server = self.checker or self.connection
+        log_gtids = MariadbState.expect(log.state.executed)
         if (last := read_last_file(log)) is None:
             raise OtherServer("the log has been reset")
-        file, offset = last.file.source_name, last.file.end_pos
+        file = last.file.source_name
+        offset = last.file.end_pos
         # With one domain, the position after a transaction is that transaction's GTID, and the dump compares its bytes.
         domains = {*log_gtids.position(), *MariadbState.expect(self.info.gtids.executed).position()}
         is_known = len(domains) == 1 and bool(last.overlap.gtids)

@@ -151,7 +151,8 @@ class StatusTracker:
         missing_transactions: MissingTransactions | None = None,
     ) -> None:
         """Record why the current endpoint failed, and log it unless it failed in the same way before."""
-        failure, before = _Health(state, text, missing, cause, missing_transactions), self._failures.get(self.endpoint)
+        failure = _Health(state, text, missing, cause, missing_transactions)
+        before = self._failures.get(self.endpoint)
         if before is None or (before.state, before.error) != (state, text):
             level = logging.WARNING if state is SourceState.CONNECTING else logging.ERROR
             logger.log(level, "source %s: %s", self.endpoint, text)
@@ -204,7 +205,8 @@ class StatusTracker:
 
     def record_progress(self) -> None:
         """Update what the status says about lag and semi-sync, after the batcher has taken events."""
-        counters, (transactions, timestamp, ack_requests) = self.counters, self._seen
+        counters = self.counters
+        (transactions, timestamp, ack_requests) = self._seen
         if counters.transactions != transactions:  # only the end of a transaction is ever acknowledged
             self._last_commit_at = self._last_event_at = self.last_contact = time.monotonic()
             if counters.ack_requests > ack_requests:
@@ -217,11 +219,19 @@ class StatusTracker:
 
     def snapshot(self) -> SourceStatus:
         """Return the status. While connected, all that it says about the server is from one connection."""
-        health, counters, async_since = self._health, self.counters, self._async_since
+        health = self._health
+        counters = self.counters
+        async_since = self._async_since
         if (dump := health.connection) is None:
-            connections, endpoint, info, batcher = self.connections, self.endpoint, self.info, self.batcher
+            connections = self.connections
+            endpoint = self.endpoint
+            info = self.info
+            batcher = self.batcher
         else:
-            connections, endpoint, info, batcher = dump.number, dump.endpoint, dump.info, dump.batcher
+            connections = dump.number
+            endpoint = dump.endpoint
+            info = dump.info
+            batcher = dump.batcher
         file, position = batcher.position if batcher is not None else (None, None)
         connected = health.state is SourceState.CONNECTED
         return SourceStatus(

@@ -76,7 +76,8 @@ class ActiveSegment:
         """
         if self._small_syncs < _PAD_AFTER or self._padded_to - self.end >= _SMALL_SYNC:
             return
-        start, stop = max(self.end, self._padded_to), min(self.end + PADDING, limit)
+        start = max(self.end, self._padded_to)
+        stop = min(self.end + PADDING, limit)
         if start >= stop:
             return
         try:

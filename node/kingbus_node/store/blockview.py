@@ -142,11 +142,13 @@ class BlockView:
         if stop == len(self):
             bounds = np.append(bounds, len(self.data))
         edge = np.diff(kept.astype(np.int8), prepend=0, append=0)
-        starts, ends = bounds[np.flatnonzero(edge == 1)], bounds[np.flatnonzero(edge == -1)]
+        starts = bounds[np.flatnonzero(edge == 1)]
+        ends = bounds[np.flatnonzero(edge == -1)]
         if len(self.starts) == len(self.packets):
             packets = self.starts[first:stop][kept[1:]]
         else:
-            begin, end = (0 if not first else int(bounds[1])), int(bounds[-1])
+            begin = 0 if not first else int(bounds[1])
+            end = int(bounds[-1])
             candidates = self.packets[np.searchsorted(self.packets, begin) : np.searchsorted(self.packets, end)]
             packets = candidates[kept[np.searchsorted(self.starts[first:stop], candidates, side="right")]]
         nonempty = starts < ends

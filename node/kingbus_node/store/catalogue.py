@@ -68,7 +68,8 @@ class FileInfo:
         return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.skipped]
 
     def encode(self) -> bytes:
-        name, source_name = self.name.encode(), self.source_name.encode()
+        name = self.name.encode()
+        source_name = self.source_name.encode()
         flags = _CLOSED if self.closed else 0
         record = bytearray(RECORD_SIZE)
         _RECORD.pack_into(record, 0, 0, self.id, self.start_index, self.end_pos, flags, len(name), len(source_name))
@@ -87,7 +88,8 @@ class FileInfo:
         if crc32(memoryview(data)[4:]) != crc:
             return None
         middle = _RECORD.size + name_len
-        name, source_name = data[_RECORD.size : middle].decode(), data[middle : middle + source_len].decode()
+        name = data[_RECORD.size : middle].decode()
+        source_name = data[middle : middle + source_len].decode()
         (skipped,) = _SKIPPED.unpack_from(data, _SKIPPED_AT)
         return cls(file_id, name, source_name, start_index, end_pos, bool(flags & _CLOSED), skipped)
 
@@ -203,7 +205,8 @@ def _header_block(first_id: int) -> bytes:
 def scan_files(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInfo]]:
     """Return the id of the first source file that starts in `segments`, and all files from there up to `state`."""
     files: list[FileInfo] = []
-    end_pos, closed = 0, False
+    end_pos = 0
+    closed = False
     total = file_start = 0  # event bytes so far, and before the last file
     index = segments.oldest
     while index <= state.index:

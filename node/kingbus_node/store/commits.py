@@ -90,13 +90,18 @@ class CommitApplier:
 
     def reset(self, state: LogState) -> None:
         """Switch to the state and catalogue of the log that has replaced this one."""
-        self.state, self._snapshot, self.purged = state, None, False
+        self.state = state
+        self._snapshot = None
+        self.purged = False
         self._pending.clear()
         self._catalogue = Catalogue(self._directory)
 
     def _apply(self, header: Header, apply: Callable[[], object]) -> None:
         state = self.state
-        open_index, position, file, first = state.open_index, state.open_pos, state.file, state.first_index
+        open_index = state.open_index
+        position = state.open_pos
+        file = state.file
+        first = state.first_index
         apply()
         self.purged = self.purged or state.first_index != first
         if header.kind == Kind.CANCEL and open_index is not None:

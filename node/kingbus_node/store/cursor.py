@@ -232,7 +232,8 @@ class Cursor:
 
     def seek(self, index: int) -> None:
         """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
-        self.next_index, self._skip = index, 0
+        self.next_index = index
+        self._skip = 0
         self._segment = self._prefetched = self._large = self._scratch = self._recycled = None
         self._buffer = self._side = np.empty(0, np.uint8)
         if self.shared is not None:
@@ -343,7 +344,8 @@ class Cursor:
             records = self._segments.records(segment, self.next_index, count, limit)
         if not len(records):
             raise CorruptLogError(segment.log.path, segment.log.size(), f"entry {self.next_index} is missing")
-        self._prefetched, self._at = _Prefetched(records), 0
+        self._prefetched = _Prefetched(records)
+        self._at = 0
         self._entry_bytes = max(self._prefetched.average_bytes, _TINY_ENTRY)
         return self._prefetched
 
@@ -370,9 +372,11 @@ class Cursor:
     def _read_in_place(self, segment: Segment, run: Records, layout: _RunLayout) -> _Read:
         """Read every part into place with one ``preadv``. This avoids a copy, but costs 0.5 µs per part."""
         side_bounds = layout.stored - layout.payloads
-        ends, side_ends = layout.payloads.tolist(), side_bounds.tolist()
+        ends = layout.payloads.tolist()
+        side_ends = side_bounds.tolist()
         self._reserve(ends[-1], side_ends[-1])
-        data, side = self._buffer.data, self._side.data
+        data = self._buffer.data
+        side = self._side.data
         sides = list(map(side.__getitem__, map(slice, side_ends, side_ends[1:])))
         payloads = list(map(data.__getitem__, map(slice, ends, ends[1:])))
         vectors = [part for pair in zip(sides, payloads, strict=True) for part in pair]
@@ -467,7 +471,8 @@ class Cursor:
         self._reserve(high - low, 0)
         data = self._buffer.data[: high - low]
         _read_into(segment, [data], body + low, high - low)
-        first, last = low // CRC_STRIDE, -(-high // CRC_STRIDE)
+        first = low // CRC_STRIDE
+        last = -(-high // CRC_STRIDE)
         if crc32(data, large.sums[first - 1] if first else 0) != large.sums[last - 1]:
             raise _corrupt_body(segment, large.record[0])
         return data[before + start - low : before + end - low]

@@ -145,7 +145,8 @@ class Meta:
         file: SourceFile | None = None
         document: dict[str, Json] | None = None
         view = memoryview(data)
-        at, end = 0, len(view) - _U32.size
+        at = 0
+        end = len(view) - _U32.size
         if end < 0 or crc32(view[:end]) != _U32.unpack_from(view, end)[0]:
             raise InvalidEntryError("the meta does not match its checksum")
         if end > _FIELD.size:
@@ -168,7 +169,8 @@ class Meta:
                 gtids = bytes(view[start:at])
             elif tag == _Tag.FILE:
                 names = _json_object(view[start:at])
-                name, source_name = names.get("name"), names.get("source_name")
+                name = names.get("name")
+                source_name = names.get("source_name")
                 if not isinstance(name, str) or not isinstance(source_name, str):
                     raise InvalidEntryError("meta FILE needs the strings name and source_name")
                 file = SourceFile(name, source_name)
@@ -383,17 +385,22 @@ def _verify(data: Buffer, offset: int) -> tuple[Header, memoryview]:
 
 
 def _check_packets(entry: Entry) -> None:
-    packets, payload = entry.packets, entry.payload
+    packets = entry.packets
+    payload = entry.payload
     if not len(packets):
         if len(payload):
             raise InvalidEntryError(f"a payload of {len(payload)} bytes has no packet table")
         return
     if len(packets) <= _FEW_PACKETS:
         few = [packet & OFFSET_MASK for packet in packets.tolist()]
-        first, last, rising = few[0], few[-1], all(map(lt, few, few[1:]))
+        first = few[0]
+        last = few[-1]
+        rising = all(map(lt, few, few[1:]))
     else:
         offsets = packets & OFFSET_MASK
-        first, last, rising = int(offsets[0]), int(offsets[-1]), bool((offsets[1:] > offsets[:-1]).all())
+        first = int(offsets[0])
+        last = int(offsets[-1])
+        rising = bool((offsets[1:] > offsets[:-1]).all())
     if first != 0 or last + 4 > len(payload) or not rising:
         raise InvalidEntryError("invalid packet table: offsets must start at 0, ascend, and lie within the payload")
     end = last + 4 + int.from_bytes(memoryview(payload)[last : last + 3], "little")

@@ -62,7 +62,9 @@ class RecentEntries:
         entry = self.find(first)
         if entry is None:
             return None
-        segment, left, locations = entry.segment, max_bytes, list[EntryLocation]()
+        segment = entry.segment
+        left = max_bytes
+        locations = list[EntryLocation]()
         while entry is not None and entry.segment == segment and first <= last:
             header = entry.header
             left -= header.size

@@ -32,7 +32,8 @@ def begin_install(directory: Path, first_indexes: Sequence[int]) -> None:
 
 def finish_install(directory: Path) -> None:
     """Complete a pending replacement, if there is one. Raises OSError or CorruptLogError."""
-    marker, incoming = directory / MARKER_NAME, directory / INCOMING
+    marker = directory / MARKER_NAME
+    incoming = directory / INCOMING
     if not marker.exists():
         if incoming.exists() and not any(path.suffix in (".log", ".part") for path in incoming.iterdir()):
             shutil.rmtree(incoming)  # left over from a completed replacement

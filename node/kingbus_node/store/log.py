@@ -245,7 +245,8 @@ class Log:
     def segment_files(self) -> list[SegmentFile]:
         """Return the segments, oldest first."""
         found: list[SegmentFile] = []
-        active, firsts = self._active, self._segments.first_indexes
+        active = self._active
+        firsts = self._segments.first_indexes
         for first, following in pairwise([*firsts, 0]):
             with contextlib.suppress(FileNotFoundError):  # purged just now
                 log, index = log_path(self.directory, first).stat(), index_path(self.directory, first).stat()
@@ -286,7 +287,8 @@ class Log:
         if cached is None:
             segment, locations = locate_in_index(self._segments, first, last, max_bytes)
         else:
-            segment, locations = self._segments.open(cached[0]), cached[1]
+            segment = self._segments.open(cached[0])
+            locations = cached[1]
         end = locations[-1].offset + locations[-1].size
         if segment.log.size() < end:
             raise CorruptLogError(segment.log.path, segment.log.size(), "the file ends inside an entry")
@@ -379,7 +381,9 @@ class Log:
         with self._sync_lock:
             with self._append_lock:
                 self._check_usable()
-                target, active, end = self.last_index, self._active, self._active.end
+                target = self.last_index
+                active = self._active
+                end = self._active.end
                 if target <= self.durable_index:
                     return self.durable_index
                 try:
@@ -449,7 +453,8 @@ class Log:
         state = self._applier.state
         visible = state.visible_index
         self._watermark.publish(visible, state.index)
-        self.commit_index, self.visible_index = state.index, visible
+        self.commit_index = state.index
+        self.visible_index = visible
         if not defer_mark or self._applier.purged:
             self._try_write_mark(lambda: self._marks.record_commit(state.index))
         if self._applier.purged:
@@ -491,7 +496,8 @@ class Log:
         self._active.trim()
         if index <= self.last_index:
             segment, record = self._segments.record(index)
-            keep, offset = segment.first_index, int(record[0]["offset"])
+            keep = segment.first_index
+            offset = int(record[0]["offset"])
             if self.durable_index >= index:
                 self.durable_index = index - 1
                 # Move the mark back first, durably: it must never point past the end of the log.
@@ -658,7 +664,8 @@ class Log:
         index = self.durable_index
         active = self._active
         if index == self.last_index:
-            offset, term = active.end, self._tail.term
+            offset = active.end
+            term = self._tail.term
         elif index >= active.first_index:
             offset, term = active.end_and_term_of(index)
         else:

@@ -90,7 +90,8 @@ class MarkFile:
         rest = _SLOT.pack(0, 0, self._sequence, *mark)[8:]
         slot = struct.pack("<II", _SLOT_MAGIC, crc32(rest)) + rest
         write_at(self._file.fd, [slot], self._sequence % 2 * _SLOT_STRIDE)
-        self.mark, self._deferred = mark, None
+        self.mark = mark
+        self._deferred = None
 
 
 def _parse(slot: bytes) -> tuple[int, Mark] | None:

@@ -359,7 +359,8 @@ class Metadata(Mapping[str, Json]):
         """Whether the cluster continues an archive, and no administrator has named its source since. Until then, it
         reads from no server, changes none, and routes applications to none.
         """
-        continued, settings = self.continued_archive, self.settings
+        continued = self.continued_archive
+        settings = self.settings
         return continued is not None and settings.stopped and settings.switches == continued.switches
 
     @property

@@ -130,7 +130,8 @@ class LogReader:
 
     def files(self, index: int = 0) -> Iterator[FileInfo]:
         """Yield the retained, visible source files, oldest first. Those ending before entry `index` may be omitted."""
-        state, first = self.state(), None
+        state = self.state()
+        first = None
         with suppress(RetryLaterError):
             first = self._last_file_before(state, index + 1) if index else None
         return self._files(state, 0 if first is None else first.id)
@@ -210,7 +211,8 @@ class LogReader:
         """Return the states before and after the visible part of the segment that holds entry `index`, without a
         replay. Callers must not modify them. Raises PurgedError.
         """
-        state, segment = self.state(), self._segments.find(index)
+        state = self.state()
+        segment = self._segments.find(index)
         stop = self._segments.end_index(segment)
         after = state if stop is None or stop > state.index else self._segments.find(stop).state_before()
         return segment.state_before(), after
@@ -247,7 +249,8 @@ class LogReader:
         segment = self._last_segment_where(lambda executed: not predicate(executed), oldest, state.index)
         if segment is None:
             return None
-        replayed, stop = segment.state_before(), self._segments.end_index(segment)
+        replayed = segment.state_before()
+        stop = self._segments.end_index(segment)
         end = state.index if stop is None else min(stop - 1, state.index)
         for located, source in self._segments.entries(segment.first_index, end):
             apply_stored(replayed, located, source)
@@ -280,14 +283,16 @@ class LogReader:
                 return found
             executed = segment.state_before().executed
             if executed is None or accepts(executed):
-                found, first = segment, self._segments.end_index(segment) or last + 1
+                found = segment
+                first = self._segments.end_index(segment) or last + 1
             else:
                 last = segment.first_index - 1
         return found
 
     def _midpoint(self, first: int, last: int) -> int:
         """Return the entry that a search tries next. Archived segments that need no download come first."""
-        remote, fetched = self._segments.remote, []
+        remote = self._segments.remote
+        fetched = []
         if remote is not None and first < self.first_local_index:
             with suppress(FileNotFoundError):
                 fetched = [index for index in list_segments(remote.directory) if first <= index <= last]
@@ -460,7 +465,8 @@ class LogReader:
         count = int(row["packet_count"])
         table = np.frombuffer(read_at(segment.log.fd, 4 * count, table_at), np.uint8)
         packets = table.view("<u4")
-        offsets, begins = (packets & OFFSET_MASK).astype(np.int64), packets < CONTINUATION
+        offsets = (packets & OFFSET_MASK).astype(np.int64)
+        begins = packets < CONTINUATION
         events = np.flatnonzero(begins)
         # Subtract the framing: a header per packet, and a 0x00 before each event.
         positions = int(row["start_pos"]) + offsets[events] - PACKET_HEADER * events - np.arange(len(events))
@@ -477,6 +483,7 @@ def _current_file(state: LogState) -> FileInfo | None:
 
 def _guess_file_id(state: LogState, name: str) -> int:
     """Guess the id of the file called `name`, assuming that the numeric suffixes of names have no gaps."""
-    file, suffix = state.file, _NUMBER.search(name)
+    file = state.file
+    suffix = _NUMBER.search(name)
     last = None if file is None else _NUMBER.search(file.name)
     return 0 if suffix is None or last is None else state.file_id - (int(last[0]) - int(suffix[0]))

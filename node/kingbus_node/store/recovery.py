@@ -63,14 +63,16 @@ def recover_tail(directory: Path, mark: Mark | None) -> RecoveredTail:
     file = FileHandle(path, os.O_RDWR)
     header = read_header(file, newest)
     size = file.size()
-    start, last = header.data_start, newest - 1
+    start = header.data_start
+    last = newest - 1
     if mark is not None:
         if mark.segment > newest:
             raise CorruptLogError(log_path(directory, mark.segment), 0, "the segment is missing")
         if mark.segment == newest:
             if size < mark.offset:
                 raise CorruptLogError(path, size, f"the file is truncated: {mark.offset} bytes were durable")
-            start, last = mark.offset, mark.index
+            start = mark.offset
+            last = mark.index
     end, last, problem = verify_entries(file, start, last, size)
     if problem is not None and is_padding(file, end):
         os.ftruncate(file.fd, end)
@@ -101,7 +103,8 @@ def verify_entries(
         header = verify_entry(file, offset, last + 1, size)
         if isinstance(header, str):
             return offset, last, header
-        offset, last = offset + header.size, header.index
+        offset = offset + header.size
+        last = header.index
     return offset, last, None
 
 

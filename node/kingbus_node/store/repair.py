@@ -106,17 +106,21 @@ def repair_segment(log: Log, first_index: int, peer: RepairSource) -> None:
     :raises StoreError: there is no such segment, or `peer` failed
     """
     segment = _Segment(log, first_index, os.O_RDWR)
-    file, before = segment.file, os.fstat(segment.file.fd)
-    at, index = _repair_header(segment, peer), first_index
+    file = segment.file
+    before = os.fstat(segment.file.fd)
+    at = _repair_header(segment, peer)
+    index = first_index
     while index <= segment.last:
         found = segment.check(at, index)
         if not isinstance(found, str):
-            at, index = at + found.size, index + 1
+            at = at + found.size
+            index = index + 1
             continue
         for stored in _fetch(peer, index, segment.last):
             # The peer's `unsynced` count is about the peer's disk. Store one that claims nothing was durable.
             header = stored.header._replace(unsynced=min(index - 1, _MAX_UNSYNCED))
-            at, index = write_at(file.fd, (header.encode(), *stored.body), at), index + 1
+            at = write_at(file.fd, (header.encode(), *stored.body), at)
+            index = index + 1
     if segment.sealed:
         if file.size() > at:
             os.ftruncate(file.fd, at)
@@ -145,7 +149,8 @@ def _repair_header(segment: _Segment, peer: RepairSource) -> int:
 
 
 def _fetch(peer: RepairSource, index: int, last: int) -> Iterator[Encoded]:
-    data, at = peer.entries(index, last), 0
+    data = peer.entries(index, last)
+    at = 0
     while at < len(data):
         try:
             stored = parse(data, at)
@@ -154,6 +159,7 @@ def _fetch(peer: RepairSource, index: int, last: int) -> Iterator[Encoded]:
         if stored.header.index != index or index > last:
             raise CopyError(f"the peer sent entry {stored.header.index}, expected entries {index} to {last}")
         yield stored
-        at, index = at + stored.header.size, index + 1
+        at = at + stored.header.size
+        index = index + 1
     if not at:
         raise CopyError(f"the peer sent no data for entry {index}")

@@ -62,7 +62,8 @@ def find_runs(log: FileHandle, records: Records) -> Iterator[Run]:
             follows &= metas["start"][1:] == metas["end"][:-1]
         bounds = np.flatnonzero(np.concatenate(([True], ~follows, [True])))
         for k in np.flatnonzero(np.diff(bounds) >= MIN_RUN):
-            first, last = bounds[k], bounds[k + 1] - 1
+            first = bounds[k]
+            last = bounds[k + 1] - 1
             gtids = Meta.decode(metas[last].tobytes()[: -len(_BRIDGE)]).gtids  # a MariaDB GTID replaces those before it
             if layout is _MYSQL:
                 gtids = gtids[:-16] + metas["start"][first].tobytes() + gtids[-8:]

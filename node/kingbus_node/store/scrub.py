@@ -74,7 +74,8 @@ class Scrub(Background):
         """Return the seconds until the next scrub. A new log counts from now; a time in the future means due now."""
         if self.last is None:
             self._record_time()
-        last, now = self.last, time.time()
+        last = self.last
+        now = time.time()
         return 0.0 if last is None or last > now + 1 or self._interval is None else last + self._interval - now
 
     def _record_time(self) -> None:

@@ -111,7 +111,9 @@ def verify_entry(file: FileHandle, offset: int, index: int, end: int, sums: list
         return header
     if header.index != index:
         return f"expected entry {index}, found entry {header.index}"
-    stop, at, crc = offset + header.size, offset + HEADER_SIZE, 0
+    stop = offset + header.size
+    at = offset + HEADER_SIZE
+    crc = 0
     if stop > end:
         return f"entry {index} is truncated"
     while at < stop and (block := read_at(file.fd, min(CRC_STRIDE, stop - at), at)):
@@ -136,11 +138,14 @@ def walk(file: FileHandle, offset: int, index: int, end: int) -> Iterator[Locate
 
     At an entry that is invalid, out of sequence or extends past `end`, yield the problem as text and stop.
     """
-    window, window_start = b"", 0
+    window = b""
+    window_start = 0
     while offset < end:
         at = offset - window_start
         if not 0 <= at <= len(window) - HEADER_SIZE:
-            window, window_start, at = read_at(file.fd, min(_READ_AHEAD, end - offset), offset), offset, 0
+            window = read_at(file.fd, min(_READ_AHEAD, end - offset), offset)
+            window_start = offset
+            at = 0
         header = parse_header(window, at)
         if isinstance(header, str):
             yield header

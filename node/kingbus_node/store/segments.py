@@ -83,7 +83,8 @@ class Segment:
 
     def check_entry(self, row: np.void) -> list[int]:
         """Verify the entry that index record `row` locates; return `verify_entry`'s `sums`. Raises CorruptLogError."""
-        offset, sums = int(row["offset"]), list[int]()
+        offset = int(row["offset"])
+        sums = list[int]()
         try:
             found = verify_entry(self.log, offset, int(row["index"]), self.log.size(), sums)
         except OSError as error:
@@ -312,7 +313,8 @@ class Segments:
             logger.warning(
                 "%s is corrupt; using an index in memory until a restart of the node rebuilds it", segment.index.path
             )
-        rebuilt, start = segment.rebuilt, index - segment.first_index
+        rebuilt = segment.rebuilt
+        start = index - segment.first_index
         if rebuilt is None or segment.rebuilt_to < index + count - 1:
             segment.rebuilt_to = self.committed()
             rebuilt = segment.rebuilt = rebuild_index(self, segment)
@@ -375,7 +377,8 @@ class Segments:
     def replay(self, state: LogState, index: int) -> None:
         """Advance `state` to entry `index`. Raises CorruptLogError if an entry is inconsistent with it."""
         while index - state.index >= MIN_RUN:
-            segment, first = self.find(state.index + 1), state.index + 1
+            segment = self.find(state.index + 1)
+            first = state.index + 1
             records = read_records(segment.index, first - segment.first_index, min(_CHUNK, index - state.index))
             if not len(records) or not is_intact(records, first):
                 break
@@ -433,7 +436,8 @@ def rebuild_index(segments: Segments, segment: Segment) -> Records:
 
     In the active segment, stop at the first invalid entry, which may still be being written.
     """
-    limit, following = segments.committed(), segments.after(segment.first_index)
+    limit = segments.committed()
+    following = segments.after(segment.first_index)
 
     def cancel_of(state: LogState) -> int | None:
         if following is not None and state.index != following - 1:

@@ -40,7 +40,9 @@ class DiskSpace:
     def check(self, now: float, disk_full_at: float) -> None:
         """Update `low` and `exhausted`, at most 20 times a second. A write last failed at `disk_full_at`."""
         if now - disk_full_at < _WRITE_FAILURE_HOLD:
-            self._checked_at, self.low, self.exhausted = now, True, True
+            self._checked_at = now
+            self.low = True
+            self.exhausted = True
         elif now - self._checked_at >= _CHECK_INTERVAL:
             self._checked_at, free = now, self.free_bytes()
             self.low = self._is_low(now, free, self.low)

@@ -146,7 +146,8 @@ class LogState:
         self.term = header.term
 
     def _apply_data(self, header: Header, meta: Meta) -> None:
-        flags, file = header.flags, self.file
+        flags = header.flags
+        file = self.file
         if (  # the common case: complete transactions that directly follow the previous ones
             flags == WHOLE
             and self.open_index is None
@@ -231,29 +232,36 @@ class LogState:
                 raise InvalidEntryError(f"flavor {changes[KEY_FLAVOR]!r} is neither mysql nor mariadb") from None
             if self.flavor not in (None, flavor):
                 raise InvalidEntryError(f"the log is of flavor {self.flavor}, it cannot become {flavor}")
-        executed, purged = self.executed, self.purged
+        executed = self.executed
+        purged = self.purged
         if flavor is not None and (executed is None or purged is None):
-            executed, purged = executed_set(flavor), executed_set(flavor)
+            executed = executed_set(flavor)
+            purged = executed_set(flavor)
         reset = changes.get(Metadata.reset_file.name)
         if reset is not None:
             if flavor is None or reset != self.file_id + 1 or self.open_index is not None:
                 raise InvalidEntryError(
                     f"entry {header.index} resets the log at file {reset}, but the log cannot be reset there"
                 )
-            executed, purged = executed_set(flavor), executed_set(flavor)
+            executed = executed_set(flavor)
+            purged = executed_set(flavor)
         if KEY_PURGED in changes:
             if flavor is None or executed is None or purged is None:
                 raise InvalidEntryError(f"entry {header.index} gives purged GTIDs before the flavor is known")
             base = _parse_gtids(header, flavor, changes[KEY_PURGED])
-            executed, purged = executed.union(base), purged.union(base)
-        self.flavor, self.executed, self.purged = flavor, executed, purged
+            executed = executed.union(base)
+            purged = purged.union(base)
+        self.flavor = flavor
+        self.executed = executed
+        self.purged = purged
         if reset is not None:
             self.oldest_file, self.first_index = self.file_id + 1, header.index
         self.metadata |= {**changes, KEY_PURGED: None}
 
     def _apply_purge(self, header: Header, meta: Meta) -> None:
         purge = _require_json(header, meta)
-        first, file_id = purge.get("first_index"), purge.get("file_id")
+        first = purge.get("first_index")
+        file_id = purge.get("file_id")
         if not isinstance(first, int) or not isinstance(file_id, int) or self.flavor is None:
             raise InvalidEntryError(
                 f"entry {header.index}: a PURGE needs the numbers first_index and file_id, and a flavor"
@@ -266,7 +274,9 @@ class LogState:
         for gap in accepted_purged(self.flavor, self.metadata).values():
             purged = purged.union(gap)
         if file_id > self.oldest_file:  # a purge that a later one has overtaken changes nothing
-            self.oldest_file, self.first_index, self.purged = file_id, first, purged
+            self.oldest_file = file_id
+            self.first_index = first
+            self.purged = purged
 
     def to_json(self) -> dict[str, Json]:
         """Serialize the state for a segment header."""
@@ -292,7 +302,10 @@ class LogState:
     def from_json(cls, value: dict[str, Json]) -> LogState:
         """Parse the output of `to_json`. Raises ValueError, KeyError or TypeError if it is invalid."""
         flavor = None if value["flavor"] is None else Flavor(str(value["flavor"]))
-        metadata, opened, file, members = value["facts"], value["open"], value["file"], value["members"]
+        metadata = value["facts"]
+        opened = value["open"]
+        file = value["file"]
+        members = value["members"]
         if not isinstance(metadata, dict) or not isinstance(opened, list) or not isinstance(file, list | None):
             raise TypeError("invalid snapshot: facts must be an object, and open and file must be lists")
         if not isinstance(members, list):

@@ -61,7 +61,8 @@ class SegmentOffer:
 
 def segment_offers(log: Log) -> list[SegmentOffer]:
     """Return the segments that may be copied: sealed, fully committed and contiguous, oldest first."""
-    commit_index, now = log.commit_index, time.time()
+    commit_index = log.commit_index
+    now = time.time()
     return [
         SegmentOffer(file.first_index, file.last_index, file.size, max(0, int(now - file.modified)))
         for file in log.segment_files()

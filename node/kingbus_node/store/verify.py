@@ -161,7 +161,8 @@ class _Verifier:
             self._record(file.path, located.offset, header.index, f"duplicate GTIDs: {duplicates}")
 
     def _verify_body(self, path: Path, located: Located, body: bytearray) -> None:
-        header, actual = located.header, crc32(body)
+        header = located.header
+        actual = crc32(body)
         if len(body) < header.body_len or actual != header.body_crc:
             problem = f"the body's checksum is {actual:#010x}, expected {header.body_crc:#010x}"
             self._record(path, located.offset, header.index, problem)
@@ -244,7 +245,8 @@ def _gtid_gaps(state: LogState) -> str:
 
 
 def main() -> None:
-    directory, rate = Path(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 0
+    directory = Path(sys.argv[1])
+    rate = int(sys.argv[2]) if len(sys.argv) > 2 else 0
     os.nice(19 if rate else 10)  # serving and Raft come first; the rate-limited scrub comes last
 
     def print_progress(checked: int, total: int) -> None:

@@ -143,7 +143,8 @@ class ChildProcess(Background):
 
     def _watch(self, control: ControlSocket, poll: select.epoll, level: logging_setup.Level) -> NoReturn:
         """Exchange messages with the process. Raises `ControlClosedError` when it has exited or was killed."""
-        ready, self.missed = False, 0
+        ready = False
+        self.missed = 0
         while True:
             self.missed = 0 if poll.poll(HEARTBEAT_SECONDS) else self.missed + 1
             control.flush()

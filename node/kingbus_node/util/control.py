@@ -112,7 +112,8 @@ class ControlSocket:
 
     def call(self, seconds: float, method: Callable[Concatenate[Any, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Have the other process run `method`, and return its result. Raises `CallError`."""
-        number, (service, name) = next(self._numbers), method.__qualname__.split(".")
+        number = next(self._numbers)
+        (service, name) = method.__qualname__.split(".")
         replies = self._waiting[number] = queue.SimpleQueue()
         try:
             self._send(_Call(number, service, name, args, kwargs))
@@ -174,7 +175,8 @@ class ControlSocket:
                 raise ControlClosedError("the other process has closed the connection")
             self._parts.append(data[1:])
             if data[:1] == _LAST:
-                whole, self._parts = b"".join(self._parts), []
+                whole = b"".join(self._parts)
+                self._parts = []
                 passed = [socket.socket(fileno=fd) for _, _, content in ancillary for fd in array.array("i", content)]
                 self._handle(pickle.loads(whole), passed)  # noqa: S301 - see the module's docstring
             return True

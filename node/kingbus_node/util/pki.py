@@ -59,7 +59,8 @@ class Identity:
 
 def issue_ca(name: str, validity: Validity | None = None) -> Identity:
     """Create a CA. A number makes its name unique, because TLS libraries look up an issuer by name."""
-    key, subject = ec.generate_private_key(ec.SECP256R1()), f"{name[:48]} CA {secrets.randbelow(10**8):08}"
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = f"{name[:48]} CA {secrets.randbelow(10**8):08}"
     extensions = [x509.BasicConstraints(ca=True, path_length=0), _key_usage(sign_certificates=True)]
     return Identity(_sign(subject, key, _common_name(subject), key, extensions, validity), key)
 
@@ -80,7 +81,8 @@ def issue_leaf(
 
 def issue_self_signed(ca_key: _Key, key: _Key) -> tuple[bytes, bytes]:
     """Return a CA certificate and the server certificate that replicas see if none is configured, both in PEM."""
-    issuer, subject = "Kingbus_Auto_Generated_CA_Certificate", "Kingbus_Auto_Generated_Server_Certificate"
+    issuer = "Kingbus_Auto_Generated_CA_Certificate"
+    subject = "Kingbus_Auto_Generated_Server_Certificate"
     ca = _sign(issuer, ca_key, _common_name(issuer), ca_key, [x509.BasicConstraints(ca=True, path_length=None)])
     loopback = [x509.IPAddress(ipaddress.ip_address(address)) for address in ("127.0.0.1", "::1")]
     names = x509.SubjectAlternativeName([x509.DNSName(socket.gethostname()), x509.DNSName("localhost"), *loopback])

@@ -86,7 +86,8 @@ class ReloadingFile(Generic[_T]):
         """Return the value, and a stamp of its files taken before reading, so that no concurrent change is missed."""
         while True:
             files = [*self._files]
-            found, value = stamp(files), self._load()
+            found = stamp(files)
+            value = self._load()
             if files == [*self._files]:
                 return value, found
 

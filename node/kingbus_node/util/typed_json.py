@@ -28,7 +28,9 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
     """
     if type(value) is kind or (kind is float and type(value) is int):
         return value
-    origin, args, inner = get_origin(kind), get_args(kind), partial(decode, new_names=new_names)
+    origin = get_origin(kind)
+    args = get_args(kind)
+    inner = partial(decode, new_names=new_names)
     is_new_name = new_names and isinstance(value, str)
     if origin in (Union, UnionType):
         for option in args:
@@ -43,7 +45,8 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
     elif hasattr(kind, "_fields") and isinstance(value, list):
         return kind(*map(inner, _hints(kind).values(), value))
     elif isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
-        rest, found = dict(value), dict[str, object]()
+        rest = dict(value)
+        found = dict[str, object]()
         for field in fields(kind):
             if field.metadata.get("rest"):
                 found[field.name] = rest
@@ -62,7 +65,8 @@ def _member(kind: type[StrEnum], value: str) -> StrEnum:
     if value in [*kind]:
         return kind(value)
     member = str.__new__(kind, value)
-    member._name_, member._value_ = value.upper(), value
+    member._name_ = value.upper()
+    member._value_ = value
     return member
 
 

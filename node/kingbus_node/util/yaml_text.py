@@ -43,7 +43,8 @@ class Document:
         return isinstance(node, yaml.ScalarNode) and node.style in ("'", '"')
 
     def _find(self, path: tuple[int | str, ...]) -> tuple[int, yaml.Node | None]:
-        line, node = 1, self.root
+        line = 1
+        node = self.root
         for step in path:
             children: dict[object, tuple[yaml.Node, yaml.Node]] = {}
             if isinstance(node, yaml.SequenceNode):
@@ -74,7 +75,8 @@ def parse_yaml(text: str) -> Document:
 
 def _advice(error: yaml.MarkedYAMLError, text: str) -> str:
     """Translate PyYAML's message, which may quote the text, into advice that does not."""
-    problem, context = error.problem or "", error.context or ""
+    problem = error.problem or ""
+    context = error.context or ""
     if r"'\t'" in problem:
         return "found a tab; use spaces"
     if "'`'" in problem and "```" in text:

@@ -115,7 +115,8 @@ def parse_error(payload: bytes) -> MySQLError:
 
 
 def parse_offer(payloads: Iterable[bytes]) -> Offer:
-    collations, locator = set(), b""
+    collations = set()
+    locator = b""
     for payload in payloads:
         fields = FieldReader(payload, "the donor's answer")
         if (kind := fields.integer(1)) == Answer.COLLATION:

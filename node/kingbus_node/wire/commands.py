@@ -107,7 +107,9 @@ def _decode_name(raw: bytes) -> str:
 def parse_binlog_dump(arguments: bytes) -> DumpRequest:
     """Parse COM_BINLOG_DUMP: position u32, flags u16, server_id u32, then the file name to the end of the packet."""
     reader = FieldReader(arguments, "COM_BINLOG_DUMP")
-    position, flags, server_id = reader.integer(4), reader.integer(2), reader.integer(4)
+    position = reader.integer(4)
+    flags = reader.integer(2)
+    server_id = reader.integer(4)
     name = reader.rest()[: limits.FILE_NAME]
     terminated = name.endswith(b"\0")
     return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(name), position, file_ends_with_nul=terminated)
@@ -116,10 +118,13 @@ def parse_binlog_dump(arguments: bytes) -> DumpRequest:
 def parse_binlog_dump_gtid(arguments: bytes) -> DumpRequest:
     """Parse COM_BINLOG_DUMP_GTID: flags u16, server_id u32, name length u32, name, position u64, length u32, set."""
     reader = FieldReader(arguments, "COM_BINLOG_DUMP_GTID")
-    flags, server_id, name_length = reader.integer(2), reader.integer(4), reader.integer(4)
+    flags = reader.integer(2)
+    server_id = reader.integer(4)
+    name_length = reader.integer(4)
     if name_length > limits.FILE_NAME:
         raise malformed(f"COM_BINLOG_DUMP_GTID has a file name of {name_length} bytes; the limit is {limits.FILE_NAME}")
-    name, position = _decode_name(reader.fixed(name_length)), reader.integer(8)
+    name = _decode_name(reader.fixed(name_length))
+    position = reader.integer(8)
     return DumpRequest(DumpKind.GTID, flags, server_id, name, position, reader.fixed(reader.integer(4)))
 
 

@@ -108,7 +108,8 @@ class Compression:
         """
         self._data += data
         while len(self._data) >= _HEADER:
-            length, size = int.from_bytes(self._data[:3], "little"), int.from_bytes(self._data[4:_HEADER], "little")
+            length = int.from_bytes(self._data[:3], "little")
+            size = int.from_bytes(self._data[4:_HEADER], "little")
             if max(length, size) > self.limit:
                 raise too_large()
             if len(self._data) < _HEADER + length:

@@ -21,7 +21,8 @@ class ErrorCode(IntEnum):
 
     def __new__(cls, number: int, sqlstate: str = GENERAL_SQLSTATE) -> Self:
         code = int.__new__(cls, number)
-        code._value_, code.sqlstate = number, sqlstate
+        code._value_ = number
+        code.sqlstate = sqlstate
         return code
 
     CON_COUNT = 1040, "08004"

@@ -74,7 +74,9 @@ class ResponseScanner:
 
     def _skip_rows(self, data: bytearray, at: int, end: int) -> int:
         """Return the offset of the first packet that is not certainly a row. This is the hot path."""
-        unpack, last, header = _HEADER_AND_FIRST_BYTE.unpack_from, end - _HEADER_AND_FIRST_BYTE.size, 0
+        unpack = _HEADER_AND_FIRST_BYTE.unpack_from
+        last = end - _HEADER_AND_FIRST_BYTE.size
+        header = 0
         while at <= last:
             header, first = unpack(data, at)
             if first >= EOF:
@@ -85,7 +87,8 @@ class ResponseScanner:
 
     def _handle_packet(self, head: bytes) -> None:
         if head and head[0] == ERR:
-            self._expects_more, self.failed = False, True
+            self._expects_more = False
+            self.failed = True
         elif not self._in_rows or (head and head[0] == EOF):
             self._in_rows = False
             try:

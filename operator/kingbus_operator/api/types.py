@@ -1482,7 +1482,8 @@ class Cluster:
     @classmethod
     def parse(cls, body: Json) -> Cluster:
         """Parse an object from the API server. Raises pydantic.ValidationError if it does not match this CRD."""
-        metadata, status = body["metadata"], body.get("status")
+        metadata = body["metadata"]
+        status = body.get("status")
         assert isinstance(metadata, dict)
         annotations = metadata.get("annotations") or {}
         return cls(

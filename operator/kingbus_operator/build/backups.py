@@ -60,12 +60,16 @@ def _server(inputs: Inputs, backups: Backups) -> str:
 def _script(inputs: Inputs, backups: Backups) -> str:
     """Return the job's script. Its arguments are the server, and the number of backups to keep."""
     config = f"--config={CONFIG_DIR}/config/{FILE}"
-    functions, kingbus, login = "", "kingbus", f"--defaults-file={CONFIG_DIR}/backup/{OPTION_FILE}"
+    functions = ""
+    kingbus = "kingbus"
+    login = f"--defaults-file={CONFIG_DIR}/backup/{OPTION_FILE}"
     if backups.credentials_secret_ref.names_keys:
         options = [f"ssl-{name}={value}" for name, value in source_tls(inputs).items()]
         if key_file := public_key_file(inputs, "backup"):
             options.append(f"server-public-key-path={key_file}")
-        functions, kingbus, login = _PRINT_LOGIN, f"login {' '.join(options)} | kingbus", "--defaults-file=/dev/stdin"
+        functions = _PRINT_LOGIN
+        kingbus = f"login {' '.join(options)} | kingbus"
+        login = "--defaults-file=/dev/stdin"
     create = f"{kingbus} backup create {config} {login}"
     if backups.max_blocking_time is not None:
         create += f" --max-blocking-time={backups.max_blocking_time}"

@@ -108,7 +108,8 @@ def _rotate(state: _CertState, common_name: str, now: datetime) -> _CertState:
 
 
 def _is_current(leaf: Identity, state: _CertState, names: Sequence[str], now: datetime) -> bool:
-    certificate, authority = leaf.certificate, state.authority.certificate
+    certificate = leaf.certificate
+    authority = state.authority.certificate
     life = certificate.not_valid_after_utc - certificate.not_valid_before_utc
     if not certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc:
         return False
@@ -143,7 +144,8 @@ def _load(secrets: Certificates, now: datetime) -> _CertState | None:
         previous = tuple(x509.load_pem_x509_certificates(kept.encode())) if kept else ()
     except (KeyError, ValueError, TypeError):
         return None
-    leaf, trusted = _leaf(secrets.tls_secret), _trusted_cas(secrets.tls_secret)
+    leaf = _leaf(secrets.tls_secret)
+    trusted = _trusted_cas(secrets.tls_secret)
     known = (authority.certificate, *previous, *((upcoming.certificate,) if upcoming is not None else ()))
     in_use = leaf is not None and _is_issued_by(leaf, authority.certificate)
     if trusted and authority.certificate not in trusted and _has_propagated(authority.certificate, now) and not in_use:

@@ -87,7 +87,8 @@ def config_digest(inputs: Inputs) -> str:
     holds even with a public key, which is not used within TLS.
     """
     config = node_config(inputs)
-    source, raft = config["source"], config["raft"]
+    source = config["source"]
+    raft = config["raft"]
     assert isinstance(source, dict)
     assert isinstance(raft, dict)
     files = {key: value for key, value in source.items() if key.endswith("_file")}
@@ -113,7 +114,8 @@ def node_config(inputs: Inputs) -> Json:
     Nodes of the previous release reject unknown keys, and read this file too while an update is deferred or
     ``spec.image`` names that release.
     """
-    spec, names = inputs.cluster.spec, inputs.names
+    spec = inputs.cluster.spec
+    names = inputs.names
     tls = f"{CONFIG_DIR}/tls"
     access = f"{CONFIG_DIR}/access-tls" if uses_access_certificate(inputs) else tls
     serve: Json = {

@@ -34,7 +34,8 @@ def role(inputs: Inputs) -> Json:
 
 
 def role_binding(inputs: Inputs) -> Json:
-    name, namespace = inputs.cluster.name, inputs.cluster.namespace
+    name = inputs.cluster.name
+    namespace = inputs.cluster.namespace
     return manifest(
         inputs,
         f"{_GROUP}/v1",

@@ -70,7 +70,8 @@ _MERGE_KEYS = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpread
 
 
 def statefulset(inputs: Inputs) -> Json:
-    spec, names = inputs.cluster.spec, inputs.names
+    spec = inputs.cluster.spec
+    names = inputs.names
     claim: Json = {
         "accessModes": [str(spec.storage.access_mode)],
         "resources": {"requests": {"storage": inputs.claim_size or spec.storage.size}},
@@ -307,7 +308,9 @@ def _mounts(inputs: Inputs) -> list[Json]:
 
 def _volumes(inputs: Inputs) -> list[Json]:
     """Return the pod's volumes. Each is mounted as a directory, because single-file mounts are never updated."""
-    spec, names, accounts = inputs.cluster.spec, inputs.names, node_accounts(inputs)
+    spec = inputs.cluster.spec
+    names = inputs.names
+    accounts = node_accounts(inputs)
     volumes: list[Json] = [
         {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
         config_volume(inputs),

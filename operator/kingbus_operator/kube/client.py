@@ -224,7 +224,8 @@ class Api:
 
 
 def _path_of(manifest: Json, subresource: str | None = None) -> str:
-    namespace, name = dig(manifest, "metadata", "namespace"), dig(manifest, "metadata", "name")
+    namespace = dig(manifest, "metadata", "namespace")
+    name = dig(manifest, "metadata", "name")
     return path(str(manifest["kind"]), namespace, name, subresource)
 
 
@@ -239,7 +240,8 @@ async def read(response: aiohttp.ClientResponse, max_bytes: int) -> str:
 
 
 def _parse_error(status: int, text: str, retry_after: str | None) -> ApiError:
-    reason, message = "", text[:500]
+    reason = ""
+    message = text[:500]
     try:
         response = json.loads(text)
         reason, message = str(response.get("reason", "")), str(response.get("message", message))

@@ -371,7 +371,8 @@ def _text(value: object) -> str | None:
 
 
 def _parse_error(status: int, text: str) -> NodeError:
-    detail, missing = f"HTTP {status}", None
+    detail = f"HTTP {status}"
+    missing = None
     try:
         problem = json.loads(text)
         detail, missing = _text(problem.get("detail")) or detail, _text(problem.get("missing"))

@@ -23,7 +23,8 @@ from kingbus_operator.planning.volume_ownership import (
 
 def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     """Yield the next bootstrap step, once the last is seen done: mark the claim, record the id in the status, init."""
-    target, claim = bootstrap_target(observed), bootstrap_claim(observed)
+    target = bootstrap_target(observed)
+    claim = bootstrap_claim(observed)
     if target is not None:
         first, node = target
         mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.incarnation)
@@ -100,7 +101,8 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
             "needed, delete the claim and the pod"
         )
         yield Problem("VolumeNotAsked", text)
-    own, others = own_cluster(observed), foreign_pods(observed)
+    own = own_cluster(observed)
+    others = foreign_pods(observed)
     listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
     if others and own:
         text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"

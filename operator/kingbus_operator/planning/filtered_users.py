@@ -35,7 +35,8 @@ def dotted_users(access: Access, passwords: Mapping[str, str]) -> frozenset[str]
 
 def lost_filters(cluster: Cluster, passwords: Mapping[str, str]) -> dict[str, Problem]:
     """Return the users whose filter, or a part of it, has not arrived in the spec, each with its problem."""
-    applied, dotted = _applied_users(cluster.last_applied), dotted_users(cluster.spec.access, passwords)
+    applied = _applied_users(cluster.last_applied)
+    dotted = dotted_users(cluster.spec.access, passwords)
     found = {}
     for user in cluster.spec.access.users:
         if field := _dropped_field(user, applied.get(user.name)):

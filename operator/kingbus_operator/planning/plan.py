@@ -136,7 +136,8 @@ def plan(desired: Desired, observed: Observed) -> Plan:
         built = objects(replace(inputs, image=present))
         built = [with_live_template(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in built]
     else:
-        built, delay = objects(inputs), None
+        built = objects(inputs)
+        delay = None
     manifests = [with_digest(manifest) for manifest in built]
     others = [manifest for manifest in manifests if not may_write(desired, _live_object(observed, manifest))]
     claims = [claim.name for claim in observed.foreign_claims if claim.ordinal < pods]
@@ -238,7 +239,8 @@ def _pods_wanted(desired: Desired, observed: Observed, view: Quorum | None) -> i
     With a leader, scale down by one after each member's removal. Without one, run enough pods to elect one, since any
     volume may hold a member.
     """
-    wanted, volumes = _target_size(desired, view), pod_count_for_volumes(observed)
+    wanted = _target_size(desired, view)
+    volumes = pod_count_for_volumes(observed)
     present = min(MAX_PODS, number(dig(observed.statefulset, "spec", "replicas"))) or volumes
     if view is None:
         if is_new(observed):
@@ -383,7 +385,8 @@ def _name_conflicts(desired: Desired, observed: Observed, foreign: list[Json], c
 def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[Json]) -> Iterator[Action]:
     """Revoke the pods' permission to patch the leader Service if that Service now has another owner."""
     name = desired.cluster.name
-    live, foreign_keys = observed.objects.get(("Role", name)), set(map(key_of, foreign))
+    live = observed.objects.get(("Role", name))
+    foreign_keys = set(map(key_of, foreign))
     if live is None or ("Service", name) not in foreign_keys or ("Role", name) in foreign_keys:
         return
     manifest = with_digest({**role(_inputs(desired, observed, 0)), "rules": []})
@@ -463,9 +466,11 @@ def _update_claim_owners(desired: Desired, observed: Observed) -> Iterator[Actio
     """With ``reclaim: Delete``, make the BinlogCluster own its claims, but not others that only have matching names. A
     new claim counts once one of the cluster's pods uses it.
     """
-    own, others = own_cluster(observed), foreign_pods(observed)
+    own = own_cluster(observed)
+    others = foreign_pods(observed)
     for claim in observed.claims:
-        pod, owned = observed.pod_of(claim), claim.owned
+        pod = observed.pod_of(claim)
+        owned = claim.owned
         if pod is not None:
             new = claim.fresh and claim.labelled and not claim.cluster
             owned = pod.name not in others and (new or bool(own and claim.cluster == own))
@@ -499,7 +504,8 @@ def _update_source(
     """Update the source settings in the cluster metadata where the spec differs."""
     if view is None or view.node.source.configured is None:
         return
-    stored, settings = view.node.source.settings, source_settings(inputs)
+    stored = view.node.source.settings
+    settings = source_settings(inputs)
     leader = observed.pod(view.leader)
     if leader is None or leader.template != pod_annotation(statefulset, TEMPLATE_ANNOTATION):
         del settings["tls"]  # a node accepts no weaker mode than that in its own file, so update that first
@@ -507,7 +513,8 @@ def _update_source(
     if changes:
         yield SetSource(changes)
     source = desired.cluster.spec.source
-    wanted, present = tuple(map(address, source.endpoints)), view.node.source.configured
+    wanted = tuple(map(address, source.endpoints))
+    present = view.node.source.configured
     if source.is_routed and set(present) <= {*wanted, *map(address, source.servers)}:
         return  # with failover, the cluster decides which of them is the source
     # A leader trusts some servers only once its own file names them, which takes seconds if it reloads the file.
@@ -573,7 +580,8 @@ def _replace_lost_volumes(desired: Desired, observed: Observed, view: Quorum | N
     """
     alive = view.alive if view is not None else frozenset()
     for claim in sorted(observed.claims, key=lambda claim: claim.name.removeprefix("data-") in alive):
-        name, pod = claim.name.removeprefix("data-"), observed.pod_of(claim)
+        name = claim.name.removeprefix("data-")
+        pod = observed.pod_of(claim)
         if not (claim.lost or claim.replace_requested) or claim.ordinal >= _target_size(desired, view):
             continue
         what = f"volume {claim.name} is {'lost' if claim.lost else 'marked for replacement'}"
@@ -625,7 +633,8 @@ def _restart_for_cluster_id(observed: Observed, view: Quorum | None, doomed: set
     """Restart pods whose environment lacks the recorded cluster id, if that matters: they take part in another cluster,
     or have the id of an abandoned bootstrap and would neither bootstrap nor lead this one.
     """
-    own, others = own_cluster(observed), foreign_pods(observed)
+    own = own_cluster(observed)
+    others = foreign_pods(observed)
     for pod in observed.pods:
         if not own or pod.node is None or pod.terminating or pod.name in doomed or pod.env_cluster == own:
             continue
@@ -646,7 +655,8 @@ def _scale_up(desired: Desired, observed: Observed, view: Quorum) -> Iterator[St
         yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", action)
     if len(view.joining) >= (2 if len(view.voters) == 1 else 1):
         return
-    names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | foreign_pods(observed).keys()
+    names = Names(desired.cluster.name, desired.cluster.namespace)
+    members = view.names | foreign_pods(observed).keys()
     for pod in observed.pods:
         responds = pod.node is not None and not pod.terminating
         if responds and pod.ordinal < _target_size(desired, view) and pod.name not in members:

@@ -68,7 +68,8 @@ def _is_same_change(first: object, second: object) -> bool:
 
 def source_events(before: Json, after: Json) -> Iterator[Event]:
     """Yield the Events for a failover or switchover, and for the return of the former source by a command."""
-    old, new = before.get("lastSourceChange"), after.get("lastSourceChange")
+    old = before.get("lastSourceChange")
+    new = after.get("lastSourceChange")
     if not isinstance(new, dict) or "appliedGeneration" not in before:  # an earlier operator has seen that change
         return
     is_new = not _is_same_change(old, new)

@@ -151,7 +151,8 @@ def events(before: Json, after: Json) -> list[Event]:
         good = kind == "Progressing" or (condition["status"] == "True") == (kind in _POSITIVE)
         reason = f"{kind}{condition['status']}"
         result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
-    leader, former = after.get("leader"), before.get("leader")
+    leader = after.get("leader")
+    former = before.get("leader")
     if leader and leader != former:
         text = f"pod {leader} is the leader in term {after.get('term')}" + (f", after {former}" if former else "")
         result.append(Event("Normal", "LeaderElected", text))
@@ -500,11 +501,13 @@ def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None) -> 
     """Return the verdict of `kingbus status`, or a problem that only the operator knows about."""
     by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
-        state, text = "down", by_kind["Degraded" if by_kind["Degraded"].holds else "QuorumHealthy"].message
+        state = "down"
+        text = by_kind["Degraded" if by_kind["Degraded"].holds else "QuorumHealthy"].message
     else:
         state, text = view.node.health or ("healthy", "all is well")
     if by_kind["Degraded"].holds and state == "healthy":
-        state, text = "degraded", by_kind["Degraded"].message
+        state = "degraded"
+        text = by_kind["Degraded"].message
     return Condition("Healthy", state == "healthy", state.capitalize(), _truncate(text))
 
 

@@ -33,7 +33,9 @@ def current_release(observed: Observed) -> str | None:
 
 def delay_reason(desired: Desired, observed: Observed) -> str | None:
     """Return a message that says what the update is waiting for, or None if no update is waiting."""
-    cluster, updates, release = desired.cluster, desired.cluster.spec.updates, desired.image
+    cluster = desired.cluster
+    updates = desired.cluster.spec.updates
+    release = desired.image
     if current_release(observed) in (None, release) or cluster.approved_update == release:
         return None
     if any(pod.release == release for pod in observed.pods):
@@ -55,7 +57,8 @@ def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json
     """Return the StatefulSet manifest with the live pod template, so that a deferred update restarts no pods.
     A spec change takes the new template instead. Either way, the template has the `cluster` id.
     """
-    live, wanted = dig(observed.statefulset, "spec", "template"), dig(manifest, "spec", "template")
+    live = dig(observed.statefulset, "spec", "template")
+    wanted = dig(manifest, "spec", "template")
     spec = manifest["spec"]
     assert isinstance(spec, dict)
     mounts = container_field(dig(live, "spec", "containers"), "volumeMounts")

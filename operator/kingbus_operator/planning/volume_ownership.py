@@ -187,7 +187,8 @@ def required_volumes(observed: Observed) -> list[ClaimView]:
     own = own_cluster(observed)
     if not own or is_new(observed) or bootstrap_claim(observed) is not None or surviving_members(observed) is not None:
         return []
-    holders, unreachable = _pods_with_log(own, observed), _unreachable_volumes(own, observed)
+    holders = _pods_with_log(own, observed)
+    unreachable = _unreachable_volumes(own, observed)
     voters = _last_voters(holders) if holders else unreachable.keys()
     present = [name for name in voters & holders.keys() if holders[name].role != "learner"]
     return (
@@ -206,7 +207,8 @@ def _unreachable_volumes(cluster: str, observed: Observed) -> dict[str, ClaimVie
 
 
 def _survivors(cluster: str, observed: Observed) -> SurvivingMembers | None:
-    holders, unreachable = _pods_with_log(cluster, observed), _unreachable_volumes(cluster, observed).keys()
+    holders = _pods_with_log(cluster, observed)
+    unreachable = _unreachable_volumes(cluster, observed).keys()
     if not holders:
         return None if unreachable else SurvivingMembers((), 0)
     voters = _last_voters(holders)

@@ -165,7 +165,8 @@ class Actor:
                 raise
 
     async def _apply(self, manifest: Json) -> Event | None:
-        name, version = str(dig(manifest, "metadata", "name")), dig(manifest, "metadata", "resourceVersion")
+        name = str(dig(manifest, "metadata", "name"))
+        version = dig(manifest, "metadata", "resourceVersion")
         if manifest["kind"] == "Service" and version != CREATE_ONLY:
             # Replace the ports first: an apply would keep another manager's ports, or collide with their names.
             changes = {key: dig(manifest, "spec", key) for key in ("type", "ports")}

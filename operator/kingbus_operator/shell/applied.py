@@ -45,14 +45,16 @@ class ApplyHistory:
         return lambda manifest, response: self._record(manifest, response, now)
 
     def _record(self, manifest: Json, response: Json, now: datetime) -> Event | None:
-        key, digest = key_of(manifest), _digest(manifest)
+        key = key_of(manifest)
+        digest = _digest(manifest)
         before, times = self._times.get(key, (digest, []))
         self._times[key] = (
             digest,
             [*(time for time in times if before == digest and now - time < _CONTESTED_WINDOW), now],
         )
         self._wanted[key] = manifest
-        was, found = self.mutated.pop(key, None), _real_differences(manifest, response)
+        was = self.mutated.pop(key, None)
+        found = _real_differences(manifest, response)
         self._added.discard(key)
         if not found:
             return None
@@ -71,7 +73,8 @@ class ApplyHistory:
     def due_rechecks(self, observed: Observed, now: datetime) -> Iterator[Apply]:
         """Yield the applies that are due, to check whether admission still mutates those objects."""
         for key in self.mutated:
-            live, (_, times) = observed.objects.get(key), self._times[key]
+            live = observed.objects.get(key)
+            (_, times) = self._times[key]
             if live is not None and now - times[-1] >= _RECHECK_INTERVAL:
                 yield Apply(with_precondition(self._wanted[key], live))
 

@@ -24,7 +24,8 @@ async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: dat
     """Return the deletions of the jobs that block `cron_job` without running. Raises ApiError."""
     found = []
     for reference in dig_list(cron_job, "status", "active"):
-        name, uid = str(dig(reference, "name")), str(dig(reference, "uid"))
+        name = str(dig(reference, "name"))
+        uid = str(dig(reference, "uid"))
         # Pods first: one that is gone by now has been counted in the job's status.
         pods = await api.list("Pod", namespace, {_JOB_LABEL: uid})
         try:

@@ -84,7 +84,8 @@ async def observe(
     api: Api, nodes: HttpNodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
 ) -> Observation:
     """Read a cluster's objects and poll its nodes. Claims match by name, as for a StatefulSet. Raises ApiError."""
-    names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
+    names = Names(cluster.name, cluster.namespace)
+    labels = selector(cluster.name)
     unavailable: dict[str, Problem] = {}
     bodies, claim_bodies, named, services, parts = await asyncio.gather(
         api.list("Pod", cluster.namespace, labels),
@@ -98,7 +99,8 @@ async def observe(
     own_secrets = {
         name: found for (kind, name), found in objects.items() if kind == "Secret" and _is_owned(found, cluster.uid)
     }
-    ca, tls = secret_values(own_secrets.get(names.ca_secret)), secret_values(own_secrets.get(names.tls_secret))
+    ca = secret_values(own_secrets.get(names.ca_secret))
+    tls = secret_values(own_secrets.get(names.tls_secret))
     certificates = Certificates(ca, tls) if ca or tls else None
     admin = secret_values(own_secrets.get(names.admin_secret))
     token = admin.get("token")
@@ -117,12 +119,14 @@ async def observe(
     own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
     query_problems = _query_as_problems(cluster, named)
     views = sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal)
-    access, passwords = cluster.spec.access, _passwords(cluster, named)
+    access = cluster.spec.access
+    passwords = _passwords(cluster, named)
     users_file = admin.get(USERS, "")
     supported = filters_supported(cluster.spec, views, users_file)
     mounted = all(USERS in _projected_paths(body) for body in bodies)
     lost = lost_filters(cluster, passwords)
-    cron_job, stalled = objects.get(("CronJob", names.backup)), []
+    cron_job = objects.get(("CronJob", names.backup))
+    stalled = []
     if cron_job is not None and _is_owned(cron_job, cluster.uid):
         stalled = await stalled_backup_jobs(api, cluster.namespace, cron_job, now)
     observed = Observed(
@@ -272,7 +276,8 @@ def _text(value: object) -> str | None:
 
 def _is_foreign(claim: Json, expected: Mapping[str, str]) -> bool:
     """Return whether a claim has labels but not ours, or an owner that cannot be part of a cluster."""
-    labels, owners = dig(claim, "metadata", "labels"), dig_list(claim, "metadata", "ownerReferences")
+    labels = dig(claim, "metadata", "labels")
+    owners = dig_list(claim, "metadata", "ownerReferences")
     others = {ref.get("kind") for ref in owners} - {KIND, "StatefulSet", "Pod"}
     return bool(others) or (isinstance(labels, dict) and not labels.items() >= expected.items())
 
@@ -352,7 +357,8 @@ async def _is_expandable(api: Api, storage_class: object) -> bool | None:
 
 async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]]:
     """Return the contents of the Secrets that the spec names, leaving out missing ones."""
-    source, access = cluster.spec.source, cluster.spec.access
+    source = cluster.spec.source
+    access = cluster.spec.access
     refs = (
         *(source.credentials_secret_ref, source.tls.secret_ref, source.failover.admin_secret_ref),
         *(access.users_secret_ref, access.tls.secret_ref),
@@ -389,7 +395,8 @@ def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, ...]:
 
 def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], kinds: frozenset[str]) -> list[Problem]:
     """Report each missing Secret and key. Values are checked only for being empty."""
-    source, access = cluster.spec.source, cluster.spec.access
+    source = cluster.spec.source
+    access = cluster.spec.access
     account, keys, ca, backup = _archive_secrets(cluster)
     verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
     source_ca = (source.tls.secret_ref and source.tls.secret_ref.ca_key) or "ca.crt"

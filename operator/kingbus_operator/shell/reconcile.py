@@ -166,15 +166,18 @@ class Reconciler:
 
     def _persistent_failure(self, namespace: str, name: str, error: Exception) -> str | None:
         """Record a transient failure. Return a message for the status once failures have lasted too long, else None."""
-        cache, now = self._caches.setdefault((namespace, name), _ClusterCache()), self._clock()
-        cache.failing_since, cache.progress = cache.failing_since or now, None
+        cache = self._caches.setdefault((namespace, name), _ClusterCache())
+        now = self._clock()
+        cache.failing_since = cache.failing_since or now
+        cache.progress = None
         if isinstance(error, LeaseLost) or now - cache.failing_since < _STALL_TIMEOUT:
             return None
         return f"reconciliation of this cluster has been failing for at least five minutes: {error}"
 
     async def _reconcile(self, cluster: Cluster, body: Json) -> tuple[float, ApiError | None]:
         """Reconcile a cluster. Return the seconds until the next time, and the API server's rejection, if any."""
-        namespace, name = cluster.namespace, cluster.name
+        namespace = cluster.namespace
+        name = cluster.name
         cache = self._caches.setdefault((namespace, name), _ClusterCache())
         now = self._clock()
         kinds = await self._optional_kinds(now)
@@ -235,9 +238,12 @@ class Reconciler:
 
     async def _report_failure(self, body: Json, why: str) -> None:
         """Report a failed reconciliation in the status, which would otherwise stay outdated."""
-        metadata, found, now = body["metadata"], body.get("status"), self._clock()
+        metadata = body["metadata"]
+        found = body.get("status")
+        now = self._clock()
         assert isinstance(metadata, dict)
-        namespace, name = str(metadata["namespace"]), str(metadata["name"])
+        namespace = str(metadata["namespace"])
+        name = str(metadata["name"])
         current: Json = found if isinstance(found, dict) else {}
         wanted = failure_status(current, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
         self._metrics.set_phase(namespace, name, str(wanted["phase"]))
@@ -329,7 +335,8 @@ class Reconciler:
     async def _write_status(
         self, desired: Desired, observed: Observed, planned: Plan, body: Json, now: datetime
     ) -> str:
-        cluster, found = desired.cluster, body.get("status")
+        cluster = desired.cluster
+        found = body.get("status")
         current: Json = found if isinstance(found, dict) else {}
         cache = self._caches[(cluster.namespace, cluster.name)]
         wanted = status(desired, observed, planned, current, now.strftime(_TIME))
@@ -381,7 +388,8 @@ def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
     not start, because it would name files that they do not mount.
     """
     changes = {a.kind: a for a in actions if isinstance(a, Apply)}
-    config, pods = changes.get("ConfigMap"), changes.get("StatefulSet")
+    config = changes.get("ConfigMap")
+    pods = changes.get("StatefulSet")
     if config is None or pods is None or CREATE_ONLY in (_version(config), _version(pods)):
         return actions  # not needed unless both exist and change
     index = actions.index(config)

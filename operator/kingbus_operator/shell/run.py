@@ -20,7 +20,8 @@ from kingbus_operator.shell.watch import watch
 async def run(settings: Settings, lease_namespace: str, namespaces: Sequence[str], port: int) -> None:
     """Watch `namespaces`, or else all, until SIGTERM or SIGINT. `port` is for the probes. Raises LoginError."""
     configuration = await login()
-    stop, watching = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    watching = asyncio.Event()
     stop_on_signals(stop)
     metrics = Metrics()
     async with Api(configuration) as api, HttpNodes() as nodes:

@@ -52,7 +52,8 @@ def service_names(host: str, namespace: str, domain: str) -> list[tuple[str, str
     Each item is the namespace, the name, and whether the host names one pod of the Service. Kubernetes documentation,
     "DNS for Services and Pods".
     """
-    host, zone = host.lower(), f".svc.{domain}"
+    host = host.lower()
+    zone = f".svc.{domain}"
     searched = [] if host.endswith(".") else [f"{host}.{namespace}{zone}", f"{host}{zone}", f"{host}.{domain}"]
     found = []
     for name in (*searched, host.removesuffix(".")):

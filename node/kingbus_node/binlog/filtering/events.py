@@ -124,9 +124,11 @@ def without_key_checks(event: Event, checksum: bool) -> Event:
     """Return a row event or a statement that is applied with foreign_key_checks off; any other event as it is."""
     head = head_of(event)
     if head[4] in ROW_EVENTS:
-        at, flag = FLAGS_AT, _ROWS_UNCHECKED
+        at = FLAGS_AT
+        flag = _ROWS_UNCHECKED
     elif head[4] in (_E.QUERY, _E.QUERY_COMPRESSED) and head[_FLAGS2_AT - 2 : _FLAGS2_AT] != bytes(2):
-        at, flag = _FLAGS2_AT + 4, _QUERY_UNCHECKED
+        at = _FLAGS2_AT + 4
+        flag = _QUERY_UNCHECKED
         if len(head) <= at or head[_FLAGS2_AT] != _FLAGS2:  # the server then stops if it needs the parent
             return event
     else:
@@ -211,11 +213,13 @@ def payload_events(payload: Event, start: int, checksum: bool) -> Iterator[Place
     ends where the payload ends. BEGIN seems to start at `start`, because Debezium and canal subtract its size from its
     end. All others end at `start`.
     """
-    end, trailer = start + size_of(payload), (CHECKSUM_LENGTH if checksum else 0)
+    end = start + size_of(payload)
+    trailer = CHECKSUM_LENGTH if checksum else 0
     at = start
     events = each_event(unpack_payload(content_of(payload, checksum)))
     for number, (event, is_last) in enumerate(_with_last(events)):
-        size, head = size_of(event) + trailer, head_of(event)
+        size = size_of(event) + trailer
+        head = head_of(event)
         if head[4] == _E.TRANSACTION_PAYLOAD:
             raise BinlogError("expected ordinary events in a TRANSACTION_PAYLOAD, found another one")
         is_begin = not number and head[4] == _E.QUERY and start + size < end

@@ -34,7 +34,8 @@ class MergeWatch:
     def _has_allowed_part(self) -> bool:
         merged = None  # the column types of the hidden table whose parts may follow
         for event, allowed in self._maps:
-            types, has_rows = _column_types(event), event[TABLE_ID] in self._changed
+            types = _column_types(event)
+            has_rows = event[TABLE_ID] in self._changed
             if has_rows and not allowed:
                 merged = types
             elif types != merged:

@@ -103,23 +103,28 @@ def named_tables(text: str, statement: Statement) -> Iterator[TableName]:
         if "SELECT" not in upper and "TABLE" not in upper:  # much faster than reading all the values
             return
     tokens = tokens_of(text, statement)
-    levels, expected, previous = [_Level()], False, ""
+    levels = [_Level()]
+    expected = False
+    previous = ""
     while tokens.token:
         if expected and tokens.at_name and tokens.token not in _NO_NAME:
             if tokens.token in _BEFORE_NAME:
                 tokens.advance()
             else:
                 yield tokens.name()
-                expected, previous = False, ""
+                expected = False
+                previous = ""
             continue
-        word, level = tokens.advance(), levels[-1]
+        word = tokens.advance()
+        level = levels[-1]
         if word == "(":
             levels.append(_Level(in_table_list=expected))
         elif word in ("{", "FOR"):  # { OJ … }, FOR UPDATE, and the index hints FOR JOIN and FOR ORDER BY
             if tokens.token in ("OJ", "UPDATE", "JOIN", "ORDER", "GROUP"):
                 tokens.advance()
         elif word == ")":
-            levels, expected = levels[:-1] or levels, False
+            levels = levels[:-1] or levels
+            expected = False
         else:
             expected = _starts_name(word, previous, tokens.token, level)
         previous = word
@@ -128,7 +133,8 @@ def named_tables(text: str, statement: Statement) -> Iterator[TableName]:
 def _starts_name(word: str, previous: str, following: str, level: _Level) -> bool:
     """Return whether a table's name follows `word`, and note in `level` what the word begins or ends."""
     if word in ("SELECT", "DELETE"):
-        level.in_query, level.in_table_list = True, False
+        level.in_query = True
+        level.in_table_list = False
         return False
     # Not ON UPDATE, ON DUPLICATE KEY UPDATE, OR REPLACE, a trigger's event, or the functions INSERT() and REPLACE().
     is_verb = previous not in ("ON", "KEY", "OR", "BEFORE", "AFTER")

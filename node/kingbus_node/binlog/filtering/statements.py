@@ -62,7 +62,8 @@ class _Reading:
 
     def judge(self) -> Verdict:
         parser = self._parser
-        verb, kind = parser.verb, parser.kind
+        verb = parser.verb
+        kind = parser.kind
         if verb in _TRANSACTION_CONTROL:
             raise NotUnderstoodError
         if kind in ("DATABASE", "SCHEMA"):
@@ -94,13 +95,15 @@ class _Reading:
 
     def _drop_trigger(self) -> Verdict:
         """DROP TRIGGER does not name its table, so the user may not have the trigger."""
-        allowed, trigger = self._allowed, self._parser.subject
+        allowed = self._allowed
+        trigger = self._parser.subject
         has_triggers = allowed.views_and_triggers or allowed.all_triggers
         visible = has_triggers and allowed.allows_part_of(trigger.database or "")
         return visible and f"DROP TRIGGER IF EXISTS {self._sql([trigger])}"
 
     def _trigger(self) -> Verdict:
-        parser, table = self._parser, self._tables[0]
+        parser = self._parser
+        table = self._tables[0]
         if may_send_trigger(table, self._text, self._statement, self._allowed):
             other = other_trigger(parser, table)
             if other is None or not self._earlier().blocks_trigger(other):
@@ -108,7 +111,9 @@ class _Reading:
         return parser.replaces and self._allowed.allows(table) and self._drop_trigger()
 
     def _view(self) -> Verdict:
-        parser, allowed, view = self._parser, self._allowed, self._tables[0]
+        parser = self._parser
+        allowed = self._allowed
+        view = self._tables[0]
         if may_send(view, self._text, self._statement, allowed):
             withheld = self._earlier()
             if not withheld.blocks_view(self._text, self._statement):
@@ -122,7 +127,8 @@ class _Reading:
 
     def _list(self) -> Verdict:
         """Judge a statement that does the same to each of its tables."""
-        parser, allowed = self._parser, self._allowed
+        parser = self._parser
+        allowed = self._allowed
         kind = parser.kind if parser.kind in ("VIEW", "SEQUENCE") else "TABLE"
         drops = parser.verb == "DROP"
         # A replica may have an excluded shadow table, under which `_rename` has left the old rows.
@@ -136,7 +142,8 @@ class _Reading:
 
     def _rename(self) -> Verdict:
         """Judge RENAME, and ALTER TABLE with a new name or another table's partition."""
-        parser, tables = self._parser, self._tables
+        parser = self._parser
+        tables = self._tables
         # The swap of an online schema change is sent even to a user whose filter excludes the shadow tables.
         visible = list(map(self._allowed.allows_or_shadows, tables))
         if any(visible) and parser.verb == "RENAME":
@@ -154,7 +161,8 @@ class _Reading:
 
     def _definition(self) -> Verdict:
         """Judge a statement that creates, alters or truncates one table."""
-        parser, allows = self._parser, self._allowed.allows
+        parser = self._parser
+        allows = self._allowed.allows
         send = allows(self._tables[0])
         if parser.kind != "TABLE":
             return send

@@ -122,7 +122,8 @@ def _check_pattern(pattern: str) -> None:
 
 def _parse_gtids(items: Sequence[str]) -> tuple[GtidSet, frozenset[str]]:
     """Return the MySQL GTIDs among `items`, and the MariaDB ones as text. Raises ValueError."""
-    mysql, mariadb = GtidSet(), set()
+    mysql = GtidSet()
+    mariadb = set()
     for item in map(normalize_gtids, items):
         try:
             if ":" in item:

@@ -264,7 +264,8 @@ class Rewriter:
 
     def _ordinary_events(self, plan: Plan) -> Iterator[Placed]:
         """Yield the transaction's events, unpacked as far as the user needs."""
-        at, options = plan.start, self.options
+        at = plan.start
+        options = self.options
         for event in plan.source():
             code = head_of(event)[4]
             if code == _PAYLOAD:
@@ -291,7 +292,8 @@ class Rewriter:
         return ((at, None if event is None else with_end_position(event, at, plan.checksum)) for at, event in places)
 
     def _filtered_places(self, plan: Plan, is_first: bool) -> Iterator[tuple[int, Event | None]]:
-        options, checksum = self.options, plan.checksum
+        options = self.options
+        checksum = plan.checksum
         same_size = options.fill is Fill.SAME_SIZE and not plan.unpacked
         if plan.empty and plan.gtid is not None:
             yield from empty_transaction(plan.gtid, plan.end, options.flavor, checksum, same_size=same_size)
@@ -339,8 +341,10 @@ class _Judge:
         self._last_rows = -1  # the statement's last row event that is sent
 
     def add(self, placed: Placed) -> None:
-        plan, event = self._plan, placed[1]
-        head, number = head_of(event), len(plan.verdicts)
+        plan = self._plan
+        event = placed[1]
+        head = head_of(event)
+        number = len(plan.verdicts)
         role = ROLES[head[4]]
         plan.verdicts.append(_SEND if role is Role.GTID or role is Role.COMMIT or role is Role.FILE else _HIDE)
         if role is Role.GTID:
@@ -390,7 +394,8 @@ class _Judge:
             self._waiting.clear()
 
     def _add_statement(self, number: int, event: Event) -> None:
-        plan, options = self._plan, self._rewriter.options
+        plan = self._plan
+        options = self._rewriter.options
         if control := control_statement(event, plan.checksum):
             plan.verdicts[number], self._delimited = _SEND, True
             if control[1] not in (None, b"END") and plan.prepares is None:
@@ -414,7 +419,8 @@ class _Judge:
         return statement
 
     def _fits(self, event: Event, text: str | bytes) -> bool:
-        flavor, checksum = self._rewriter.options.flavor, self._plan.checksum
+        flavor = self._rewriter.options.flavor
+        checksum = self._plan.checksum
         return isinstance(event, bytes) and size_of(with_text(event, text, flavor, checksum)) == len(event)
 
     def _send(self, number: int) -> None:

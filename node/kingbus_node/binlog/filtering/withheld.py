@@ -50,7 +50,8 @@ class Withheld:
             if not self._functions.isdisjoint((self._caseless(name), self._caseless(name._replace(database=None)))):
                 return True
         # The server opens each view below it, with that view's definer.
-        waiting, seen = set(map(self._allowed.fold, named_tables(text, statement))), set()
+        waiting = set(map(self._allowed.fold, named_tables(text, statement)))
+        seen = set()
         while waiting:
             seen.add(name := waiting.pop())
             if (view := self._views.get(name)) is not None:
@@ -185,7 +186,8 @@ def _definer(tokens: Tokens) -> Account | None:
 
 
 def read_account(tokens: Tokens) -> Account:
-    user, host = tokens.identifier_or_string(), "%"
+    user = tokens.identifier_or_string()
+    host = "%"
     if tokens.token.startswith("@"):
         host = tokens.advance()[1:] or tokens.identifier_or_string()
     return user, host.lower()

@@ -30,7 +30,8 @@ def print_plan(server: Address, form: output.Format, chain: BackupChain, plan: R
 
 
 def _describe(chain: BackupChain, plan: RestorePlan, server: Address) -> Iterator[str]:
-    first, last = chain.first, chain.last
+    first = chain.first
+    last = chain.last
     yield f"Plan for {server}:"
     if plan.journal is not None:
         yield "  Delete the data of the last verification."
@@ -49,7 +50,8 @@ def _describe(chain: BackupChain, plan: RestorePlan, server: Address) -> Iterato
 
 def print_verification(result: VerificationResult, form: output.Format) -> None:
     """Print the result. Raises ClickException if the verification has failed."""
-    record, report = result.record, result.report
+    record = result.record
+    report = result.report
     for note in dict.fromkeys([*result.notes, *report.remarks]):
         click.echo(output.printable(note), err=True)
     if result.not_recorded:

@@ -198,7 +198,8 @@ def _freed_report(result: PurgeResult, *, dry_run: bool) -> Report:
 
 def _archive_note(result: PurgeResult, *, done: bool) -> dict[str, str]:
     """Return the lines that say what a purge means for files that are in an archive."""
-    url, names = result.archive, result.names
+    url = result.archive
+    names = result.names
     if url is None or not names:
         return {}
     files = names[0] if len(names) == 1 else f"{names[0]} to {names[-1]}"
@@ -214,7 +215,8 @@ def _can_prompt() -> bool:
 
 
 def _plan_report(result: PurgeResult) -> Report:
-    names, bytes_ = result.names, size(result.bytes)
+    names = result.names
+    bytes_ = size(result.bytes)
     report = Report().pairs(
         {
             "Files to purge": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",

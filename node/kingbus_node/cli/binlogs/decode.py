@@ -112,9 +112,11 @@ class _Decoder:
 
     def decode(self, event: bytes, position: int) -> DecodedEvent:
         header = EventHeader.parse(event)
-        kind, size = header.type, header.size
+        kind = header.type
+        size = header.size
         end = end_position(event, position + size)
-        info, rows = f"({size} bytes, not decoded)", list[Value]()
+        info = f"({size} bytes, not decoded)"
+        rows = list[Value]()
         if len(event) == size:
             try:
                 info, rows = self._content(kind, event)

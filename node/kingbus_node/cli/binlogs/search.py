@@ -152,7 +152,9 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tup
     from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
     from kingbus_node.jobs.recovery.search.model import Gap, Match
 
-    matches, gaps, hints = 0, 0, {}
+    matches = 0
+    gaps = 0
+    hints = {}
     with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, request.spool)) as printer:
         for found in result.found:
             if isinstance(found, Match):
@@ -170,12 +172,15 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tup
 
 def _summary(request: SearchRequest, result: SearchResult, matches: int, option: str | None) -> Iterator[str]:
     """Yield what was found and what was read, and where the binlogs do not cover the range."""
-    searched, criteria, archived = result.search, request.criteria, request.from_archive
+    searched = result.search
+    criteria = request.criteria
+    archived = request.from_archive
     place = "the archive" if archived else "the cluster"
     if searched.first is None or searched.last is None:
         yield f"No transaction matches: {place} has none{'' if criteria.since is None else ' from that time on'}."
     else:
-        first, last = utc(searched.first / _SECOND), utc(searched.last / _SECOND)
+        first = utc(searched.first / _SECOND)
+        last = utc(searched.last / _SECOND)
         found = {0: "No transaction matches", 1: "1 transaction matches"}.get(matches, f"{matches} transactions match")
         yield f"{found}, in {size(searched.scanned)} of binlogs from {first} to {last}."
         if result.binlogs.starts_at_oldest and criteria.since is not None and criteria.since < searched.first:

@@ -139,7 +139,8 @@ def undo(
         choice = Choice(kept=choice.kept)
     search = None
     if when is not None:
-        when, until = _as_typed("--time", when), until and _as_typed("--until", until)
+        when = _as_typed("--time", when)
+        until = until and _as_typed("--until", until)
         moves = until is None or is_relative(until) or is_relative(when)
         words = json.dumps([when, until, sorted(tables), sorted(kinds), sorted(columns)])
         search = UndoSearch(criteria, words if moves else "", ChangeKind.DDL in kinds)

@@ -94,7 +94,8 @@ def drain_server(
         return
     if server is None:
         raise click.UsageError("give the server's HOST:PORT, or --print")
-    primary, failure = None, ""
+    primary = None
+    failure = ""
     try:  # this needs neither the node extra nor a login
         primary = job.client.primary()
         if primary.managed:

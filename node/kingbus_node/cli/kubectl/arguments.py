@@ -56,7 +56,8 @@ class Command(NamedTuple):
         return [*self.path, *(word for name in self.parameters if name in self.values for word in self._spell(name))]
 
     def _spell(self, name: str) -> Iterator[str]:
-        parameter, value = self.parameters[name], self.values[name]
+        parameter = self.parameters[name]
+        value = self.values[name]
         option = max(parameter.opts, key=len)
         if isinstance(value, bool):
             yield from [option] if value else []
@@ -86,12 +87,14 @@ class Command(NamedTuple):
 
 def parse(words: Sequence[str]) -> Command:
     """Parse a command as ``kingbus`` does, except that it needs no --config. Raises click.UsageError."""
-    context, rest = click.Context(kingbus, info_name="kubectl kingbus"), list(words)
+    context = click.Context(kingbus, info_name="kubectl kingbus")
+    rest = list(words)
     command: click.Command = kingbus
     while isinstance(command, click.Group):
         name, found, rest = command.resolve_command(context, rest)
         assert found is not None
-        command, context = found, click.Context(found, context, name)
+        command = found
+        context = click.Context(found, context, name)
     parameters = {str(one.name): one for one in command.params}
     context = command.make_context(context.info_name, [*rest], context.parent, default_map={"config": CONFIG})
     typed = [name for name in parameters if context.get_parameter_source(name) is ParameterSource.COMMANDLINE]

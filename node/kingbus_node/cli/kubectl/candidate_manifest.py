@@ -25,8 +25,11 @@ _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[str]) -> int:
     """Print the Job that fills a server and the BinlogCluster that lists it. Raises click.ClickException."""
     typed = parse(words)
-    command, reads_only = typed.with_values(yes=None, reads_only=None), "reads_only" in typed.values
-    fill, server, source = _fill_command(cluster, command), command.servers()[0], cluster.resource["spec"]["source"]
+    command = typed.with_values(yes=None, reads_only=None)
+    reads_only = "reads_only" in typed.values
+    fill = _fill_command(cluster, command)
+    server = command.servers()[0]
+    source = cluster.resource["spec"]["source"]
     obstacle = _listing_obstacle(source)
     listing = _listing(cluster.resource, server, reads_only=reads_only) if obstacle is None else None
     if obstacle is None and "autoFill" in source["failover"]:
@@ -48,7 +51,8 @@ def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[s
 
 def _fill_command(cluster: Cluster, command: Command) -> Command:
     """Return the ``replicas add`` that fills the server. While there is no backup, it copies the source."""
-    server, status = command.servers()[0], cluster.resource["status"]
+    server = command.servers()[0]
+    status = cluster.resource["status"]
     source = status.get("source", {}).get("endpoint")
     if str(server) == source:
         raise click.ClickException(f"{server} is the source. Name an empty server")

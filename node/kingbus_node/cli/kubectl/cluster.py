@@ -40,7 +40,8 @@ def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
     if name is not None and name not in clusters:
         fail(f"there is no BinlogCluster {name} here. Expected one of: {', '.join(clusters)}")
     name = name or next(iter(clusters))
-    spec, status = clusters[name]["spec"], clusters[name].get("status", {})
+    spec = clusters[name]["spec"]
+    status = clusters[name].get("status", {})
     summary = status.get("verdict") or why_no_status(kubectl, clusters[name]["metadata"]["namespace"])
     health = "".join(char if char.isprintable() else " " for char in summary)  # it may quote a server
     if not status.get("members"):

@@ -78,7 +78,8 @@ def _run(arguments: Sequence[str]) -> int:
         return 0
     if words[0] not in _commands() and words[0] != "logs":
         return run_kingbus(words)  # prints a usage error, or the version
-    command, given = " ".join(words[:2]), {word.partition("=")[0] for word in words}
+    command = " ".join(words[:2])
+    given = {word.partition("=")[0] for word in words}
     for name in (words[0], command):
         if name in UNSUPPORTED:
             fail(f"kubectl kingbus {name}: {UNSUPPORTED[name]}")

@@ -40,8 +40,11 @@ class _Fill:
     """
 
     def __init__(self, jobs: LongJobs, server: str, *, has_archive: bool) -> None:
-        self._jobs, self._words, self._has_archive = jobs, ["replicas", "add", server], has_archive
-        self._runner, self._is_local = jobs.runner(["candidates", "fill", server]), False
+        self._jobs = jobs
+        self._words = ["replicas", "add", server]
+        self._has_archive = has_archive
+        self._runner = jobs.runner(["candidates", "fill", server])
+        self._is_local = False
         self._is_running = jobs.is_started(self._runner, self._words)
         if self._is_running and self._runner.has_ended:  # the command looks at the server, which may have changed since
             self._runner.delete()
@@ -55,7 +58,9 @@ class _Fill:
 
         if self._is_local or not isinstance(request, CandidateFill):
             return False
-        account, fill, dry_run = request.account, request.fill, dry_run or request.only_checks
+        account = request.account
+        fill = request.fill
+        dry_run = dry_run or request.only_checks
         if self._is_running and dry_run:  # that Job has passed the checks, and has locked the server
             return True
         if not (self._is_running or fill.donor or request.keeps_data or self._has_archive):
@@ -83,7 +88,8 @@ class _Fill:
         return True
 
     def _follow(self, options: dict[str, object], files: dict[str, bytes]) -> Ending:
-        command, runner = parse(self._words).with_values(**options), self._runner
+        command = parse(self._words).with_values(**options)
+        runner = self._runner
         if options["dry_run"]:
             runner = self._jobs.runner(["candidates", "check", *self._words])
             if self._jobs.is_started(runner, self._words):  # its answer is outdated

@@ -58,7 +58,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--reach", action="append", default=[], help="do nothing unless this server accepts a login")
     parser.add_argument("--typed", type=json.loads, help="the user's words as JSON, which messages may repeat")
     split = arguments.index("--")
-    options, words = parser.parse_args(arguments[:split]), arguments[split + 1 :]
+    options = parser.parse_args(arguments[:split])
+    words = arguments[split + 1 :]
     if options.check:
         parse(words)
         return 0

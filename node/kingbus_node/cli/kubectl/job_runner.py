@@ -72,7 +72,10 @@ class JobRunner:
 
     def __init__(self, kubectl: Kubectl, name: str, save_dir: Path = Path(), *, says_yes: bool = False) -> None:
         """`save_dir` gets the files that the Job saves. With `says_yes`, the user is not asked its question."""
-        self._kubectl, self.name, self._save_dir, self._says_yes = kubectl, name, save_dir, says_yes
+        self._kubectl = kubectl
+        self.name = name
+        self._save_dir = save_dir
+        self._says_yes = says_yes
         self._copies: dict[str, Path] = {}  # by the path in the pod
         self._job: Json = {}
         self._seen = 0  # lines of its log
@@ -159,7 +162,8 @@ class JobRunner:
 
     def delete(self) -> None:
         """Delete the Job, and wait until Kubernetes has deleted its pod and its Secret."""
-        job, self._job = ("job", self.name, "--ignore-not-found"), {}
+        job = ("job", self.name, "--ignore-not-found")
+        self._job = {}
         try:
             self._kubectl.run("delete", *job, "--cascade=foreground", "--wait=false")  # waiting would need `watch`
             if not wait_until(lambda: not self._kubectl.get(*job), _DELETE_TIMEOUT, _POLL_INTERVAL):
@@ -180,7 +184,8 @@ class JobRunner:
 
     def _await_start(self) -> Json:
         """Return the pod once the command has started. Raises CannotStartError."""
-        deadline, told = time.monotonic() + _START_TIMEOUT, set[str]()
+        deadline = time.monotonic() + _START_TIMEOUT
+        told = set[str]()
         while (_state(pod := self._pod())).keys().isdisjoint(("running", "terminated")):
             if problem := _find_obstacle(pod):
                 raise CannotStartError(f"the Job's pod cannot start: {printable(problem)}")
@@ -289,7 +294,8 @@ def _state(pod: Json) -> Json:
 def _find_obstacle(pod: Json) -> str | None:
     status = pod.get("status", {})
     for container in (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())):
-        waiting, ended = container["state"].get("waiting", {}), container["state"].get("terminated", {})
+        waiting = container["state"].get("waiting", {})
+        ended = container["state"].get("terminated", {})
         if waiting.get("reason") in _HOPELESS or ended.get("exitCode"):
             about = waiting or ended
             return f"{container['image']}: {about.get('message', about['reason']).strip()}"

@@ -16,7 +16,8 @@ from kingbus_node.jobs.copies.inputs import find_account
 
 def read_files(command: Command) -> dict[str, bytes]:
     """Return the Secret's data for a command that logs in. Raises OperationError, ConfigError and OSError."""
-    values, directory = command.values, ClusterFiles(default_directory())
+    values = command.values
+    directory = ClusterFiles(default_directory())
     paths = [values.get("defaults_file"), *filter(None, [values.get("source_defaults_file")])]
     password = None
     if "password_file" in values:
@@ -44,7 +45,8 @@ def _option_files(key: str, login: Login) -> dict[str, bytes]:
     """Return an option file named `key` with only this login, and its TLS files. Raises OSError."""
     options = {"user": login.user, "password": login.password.decode(errors="surrogateescape")}
     options["ssl-mode"] = login.tls.mode.upper().replace("-", "_")
-    tls, files = login.tls, {}
+    tls = login.tls
+    files = {}
     paths: dict[str, Path | None] = {"ssl-ca": tls.ca, "ssl-cert": tls.cert, "ssl-key": tls.key}
     for option, path in (paths | {"server-public-key-path": login.public_key_file}).items():
         if path is not None:

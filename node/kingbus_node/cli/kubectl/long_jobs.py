@@ -53,7 +53,10 @@ class LongJobs:
     """The Jobs of one cluster and one user. Methods raise click.ClickException and KubectlError."""
 
     def __init__(self, kubectl: Kubectl, cluster: Cluster, pod: str | None, tool_image: str | None) -> None:
-        self._kubectl, self._cluster, self._pod, self._tool_image = kubectl, cluster, pod, tool_image
+        self._kubectl = kubectl
+        self._cluster = cluster
+        self._pod = pod
+        self._tool_image = tool_image
         self._backups: Json = cluster.resource["spec"].get("archive", {}).get("backups", {})
 
     def run(

@@ -34,7 +34,8 @@ def build_job(
 
     `with_accounts`: it also gets the accounts with which the nodes log in to the source.
     """
-    template, namespace = statefulset["spec"]["template"], statefulset["metadata"]["namespace"]
+    template = statefulset["spec"]["template"]
+    namespace = statefulset["metadata"]["namespace"]
     spec = template["spec"]
     node = next(one for one in spec["containers"] if one["name"] == CONTAINER)
     volumes, mounts = _inherit_volumes(spec, node, arguments, with_accounts=with_accounts)

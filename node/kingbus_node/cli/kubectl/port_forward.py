@@ -58,7 +58,8 @@ class AdminForward:
     def renew(self) -> None:
         """Forward the same local port again: a port-forward ends with its pod. Raises ConnectionError."""
         self.close()
-        self._process, self._port = self._start(), None
+        self._process = self._start()
+        self._port = None
         self.port()
 
     def close(self) -> None:

@@ -22,7 +22,8 @@ class _NoArchiveError(Exception):
 def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) -> int:
     """Return the command's exit code. Raises click.ClickException."""
     typed = parse(words)
-    command, has_spare = typed.with_values(save_dir=None, source=None), "spare" in typed.values
+    command = typed.with_values(save_dir=None, source=None)
+    has_spare = "spare" in typed.values
 
     def run_job() -> int | None:
         needs = Needs(archive=True, job=True, undoes=True, client=has_spare)

@@ -87,7 +87,8 @@ def _subject_alt_name(host: str) -> x509.GeneralName:
 
 
 def _load_or_create_ca(directory: Path) -> pki.Identity:
-    certificate_file, key_file = directory / CA_CERTIFICATE, directory / CA_KEY
+    certificate_file = directory / CA_CERTIFICATE
+    key_file = directory / CA_KEY
     if not certificate_file.exists() and not key_file.exists():
         created = pki.issue_ca("Kingbus nodes")
         _write(key_file, pki.key_to_pem(created.key))

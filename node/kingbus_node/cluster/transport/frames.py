@@ -117,7 +117,8 @@ class FrameReader:
         if not pending and not self._reads_left and len(self._buffer) == self._size:  # the common case: short messages
             self._start = self._end = 0
             return self._buffer
-        wanted, size = self._wanted, len(self._buffer)
+        wanted = self._wanted
+        size = len(self._buffer)
         if wanted > self._size:
             self._reads_left = _KEEP_READS
             size = max(size, wanted)
@@ -138,7 +139,9 @@ class FrameReader:
     def _move(self, pending: int, buffer: memoryview) -> None:
         """Move the `pending` undecoded bytes to the start of `buffer`, and receive into that from now on."""
         buffer[:pending] = self._buffer[self._start : self._end]
-        self._buffer, self._start, self._end = buffer, 0, pending
+        self._buffer = buffer
+        self._start = 0
+        self._end = pending
 
     def received(self, count: int) -> list[Framed]:
         """Take `count` bytes written to ``space``, and return the completed messages. Raises ProtocolError."""
@@ -156,7 +159,8 @@ class FrameReader:
             frame = self._buffer[self._start + FRAME_SIZE : self._start + self._wanted]
             if crc32(frame[:head]) != crc:
                 raise ProtocolError("a frame does not match its checksum")
-            self._start, self._wanted = self._start + self._wanted, FRAME_SIZE
+            self._start = self._start + self._wanted
+            self._wanted = FRAME_SIZE
             messages.append(decode(frame) if frame[0] < 0x80 else _decode_keepalive(frame))
         return messages
 

@@ -158,7 +158,8 @@ def _decode_hello(data: bytes) -> Hello:
     oldest, newest, purpose, link, incarnation, priority, *lengths = _HELLO.unpack_from(data)
     if max(lengths) > MAX_TEXT or _HELLO.size + sum(lengths) > len(data):
         raise ProtocolError(f"invalid field lengths {lengths} in a greeting of {len(data)} bytes")
-    texts, at = [], _HELLO.size
+    texts = []
+    at = _HELLO.size
     for length in lengths:
         texts.append(data[at : at + length].decode())
         at += length

@@ -498,7 +498,8 @@ class Transport:
             if half is None or half.peer.sender != remote.sender:
                 raise ProtocolError("the control connection of this link is closed or has timed out")
             peer = self._peers.setdefault(remote.sender, _Peer())
-            peer.link, peer.since = remote.link, now
+            peer.link = remote.link
+            peer.since = now
             attempt.add(half.control)
             self._changed.notify_all()
 
@@ -585,7 +586,8 @@ class _WarningLimiter:
             if now - self._since >= 60:
                 if self._count > _WARNINGS_PER_MINUTE:
                     logger.warning("suppressed %d more connection warnings", self._count - _WARNINGS_PER_MINUTE)
-                self._since, self._count = now, 0
+                self._since = now
+                self._count = 0
             self._count += 1
             shown = self._count <= _WARNINGS_PER_MINUTE
         logger.log(logging.WARNING if shown else logging.DEBUG, text, *values)

@@ -176,7 +176,9 @@ class Parsec:
         if reply.is_auth_switch_request():
             return reply
         parameters: bytes = reply.get_all_data().removeprefix(b"\x01")  # type: ignore[no-untyped-call]
-        algorithm, cost, salt = parameters[:1], int.from_bytes(parameters[1:2]), parameters[2:]
+        algorithm = parameters[:1]
+        cost = int.from_bytes(parameters[1:2])
+        salt = parameters[2:]
         if len(challenge) != _PARSEC_BYTES or algorithm != b"P" or cost > _PARSEC_MAX_COST or not salt:
             raise Refused(
                 f"{client.host} sent unsupported PARSEC parameters: expected PBKDF2 with a salt and at most "

@@ -183,12 +183,14 @@ class _Client(Connection):
         self._login = login
         self._handshake_sent = False
         self.has_begun_command = self.awaits_pong = False
-        self.settings, tls = settings, settings.tls
+        self.settings = settings
+        tls = settings.tls
         context = tls_context(tls)
         self.stream: CompressedStream | None = None
         self.warnings: tuple[str, ...] = ()
         self._zstd_level: bytes | None = None
-        self._left, self._deadline = 0, 0.0
+        self._left = 0
+        self._deadline = 0.0
         super().__init__(
             host=host,
             user=user,
@@ -248,7 +250,8 @@ class _Client(Connection):
             self.client_flag |= FLAGS[algorithm]
         self._zstd_level = LEVEL if algorithm is Algorithm.ZSTD else None
         super()._request_authentication()  # type: ignore[misc]
-        sock, reader = self._sock, self._rfile
+        sock = self._sock
+        reader = self._rfile
         if algorithm is not None and sock is not None and reader is not None:
             self.stream = CompressedStream(algorithm)
             self._rfile = io.BufferedReader(_Decompressed(sock, self.stream))
@@ -331,7 +334,8 @@ class _Client(Connection):
         self._read_packet()  # type: ignore[no-untyped-call]
 
     def ping_within(self, timeout: float) -> bool:
-        is_new, self.awaits_pong = not self.awaits_pong, True
+        is_new = not self.awaits_pong
+        self.awaits_pong = True
         if is_new:
             self._execute_command(COMMAND.COM_PING, b"")  # type: ignore[attr-defined]
         if self.is_readable(timeout if is_new else 0):
@@ -357,7 +361,8 @@ class _Client(Connection):
         return bytes(data)
 
     def _read_some(self, limit: int) -> bytes:
-        sock, reader = self._sock, self._rfile
+        sock = self._sock
+        reader = self._rfile
         if sock is None or reader is None:
             return b""
         try:
@@ -397,7 +402,8 @@ class _Client(Connection):
 
     def detach(self) -> socket.socket:
         """Give the socket to the caller, and close this object. Raises Disconnected if unexpected data has arrived."""
-        sock, reader = self._sock, self._rfile
+        sock = self._sock
+        reader = self._rfile
         if sock is None or reader is None:
             raise Disconnected("the connection to the source is closed")
         sock.setblocking(False)
@@ -783,7 +789,8 @@ def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
         addresses = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
         raise Disconnected(f"cannot resolve the server's name {endpoint.host!r}: {error}") from error
-    problem, cause = "no address", None
+    problem = "no address"
+    cause = None
     for family, kind, protocol, _, address in addresses:
         try:
             sock = socket.socket(family, kind, protocol)
@@ -797,7 +804,8 @@ def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
             return sock
         except OSError as error:
             sock.close()
-            problem, cause = error.strerror or str(error), error
+            problem = error.strerror or str(error)
+            cause = error
         except BaseException:
             sock.close()
             raise
@@ -836,7 +844,8 @@ def _text(error: pymysql.err.MySQLError) -> str:
 
 def _translate_error(error: pymysql.err.MySQLError, what: str, refusal: type[Refused] = Refused) -> ServerError:
     """Translate a PyMySQL error: `refusal` if an administrator must act, Disconnected if a retry may help."""
-    code, text = _code(error), _text(error)
+    code = _code(error)
+    text = _text(error)
     cause = getattr(error, "original_exception", None)
     if isinstance(cause, ssl.SSLCertVerificationError):
         mismatch = cause.verify_code in _NAME_MISMATCH

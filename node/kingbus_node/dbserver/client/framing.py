@@ -175,7 +175,8 @@ class Framer:
             write = self.done + self._stripper.pending
             packets, acks, written = self._stripper.strip(self.buffer, packets, end, write)
             self._move(end, written)
-            self.done, self._raw = written - self._stripper.pending, written
+            self.done = written - self._stripper.pending
+            self._raw = written
         bytes_ = np.frombuffer(self.buffer, dtype=np.uint8)
         bytes_[(packets & np.uint32(OFFSET_MASK)).astype(np.int64) + 3] = 0  # sequence numbers
         return Frame(packets, self.done, acks, verified)
@@ -257,7 +258,8 @@ def _error_of(payload: bytes) -> ServerError:
         text = payload[3:]
         state = "HY000"
         if text[:1] == b"#" and len(text) >= 6:
-            state, text = text[1:6].decode("ascii", "replace"), text[6:]
+            state = text[1:6].decode("ascii", "replace")
+            text = text[6:]
         return DumpError(code, state, text.decode("utf-8", "replace"))
     if payload[:1] == bytes([_EOF]) and len(payload) <= 5:
         return Disconnected("the source ended the stream; it may be shutting down")

@@ -25,7 +25,8 @@ class RawResult:
     def __init__(self, receive: Callable[[], bytes]) -> None:
         """`receive` waits for more bytes of the reply."""
         self._receive = receive
-        self._data, self._at = b"", 0
+        self._data = b""
+        self._at = 0
         self._left = 0  # unread bytes of the current packet
         self._is_continued = False
         self.names: list[str] = []
@@ -66,7 +67,8 @@ class RawResult:
 
     def read(self, count: int) -> bytes:
         """Return the next `count` bytes of the row."""
-        start, end = self._at, self._at + count
+        start = self._at
+        end = self._at + count
         if count <= self._left and end <= len(self._data):
             self._at, self._left = end, self._left - count
             return self._data[start:end]
@@ -85,9 +87,12 @@ class RawResult:
         """
         if self._left or self._is_continued:
             self._skip_packet()
-        data, at, size = self._data, self._at, len(self._data)
+        data = self._data
+        at = self._at
+        size = len(self._data)
         nulls = bytes([_NULL]) * (len(self.names) - 1)
-        count, values = len(nulls), []
+        count = len(nulls)
+        values = []
         while at + 7 <= size:
             first = data[at + 4]
             if first < _NULL:
@@ -133,4 +138,5 @@ class RawResult:
 
     def _fill(self, count: int) -> None:
         while len(self._data) - self._at < count:
-            self._data, self._at = self._data[self._at :] + self._receive(), 0
+            self._data = self._data[self._at :] + self._receive()
+            self._at = 0

@@ -75,7 +75,8 @@ class PrefixStripper:
     ) -> int:
         """Process one packet of a multi-packet event. Returns the new write offset."""
         at = packet & OFFSET_MASK
-        read, stop = at + PACKET_HEADER, at + PACKET_HEADER + length
+        read = at + PACKET_HEADER
+        stop = at + PACKET_HEADER + length
         if packet < CONTINUATION:
             _check_prefix(buf, at, length)
             self._left = 1 + _SIZE.unpack_from(buf, at + _SIZE_AT)[0]
@@ -97,7 +98,8 @@ class PrefixStripper:
             count = min(stop - read, self._packet_size(buf, write) - self.pending)
             if count and write != read:
                 buf[write : write + count] = buf[read : read + count]
-            read, write = read + count, write + count
+            read = read + count
+            write = write + count
             self.pending += count
             self._left -= count
             if self.pending == self._packet_size(buf, write):
@@ -115,14 +117,16 @@ class PrefixStripper:
 
     def _finish(self, buf: memoryview, write: int, out: list[int], acks: list[int]) -> int:
         """Record a finished packet. A full-size packet always has a continuation, even an empty one."""
-        start, full = write - self.pending, self.pending == PACKET_HEADER + MAX_PACKET
+        start = write - self.pending
+        full = self.pending == PACKET_HEADER + MAX_PACKET
         if self._first:
             if self._ack:
                 acks.append(len(out))
             out.append(start)
         else:
             out.append(start | CONTINUATION)
-        self.pending, self._first = 0, False
+        self.pending = 0
+        self._first = False
         if full and not self._left:
             write = self._begin(buf, write)
         return write
@@ -167,7 +171,8 @@ def _move(buf: memoryview, edges: list[int], write: int) -> None:
 def _check_prefix(buf: memoryview, at: int, length: int) -> None:
     if length < _MIN_PACKET:
         raise StreamError(f"a semi-sync packet of {length} bytes has no room for a prefix and an event header")
-    magic, flag = buf[at + EVENT_AT], buf[at + EVENT_AT + 1]
+    magic = buf[at + EVENT_AT]
+    flag = buf[at + EVENT_AT + 1]
     if magic != SEMI_SYNC_MAGIC or flag > 1:
         raise StreamError(
             f"expected a semi-sync prefix (0xef and 0 or 1) before an event, found 0x{magic:02x} 0x{flag:02x}"

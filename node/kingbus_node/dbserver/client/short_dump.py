@@ -100,7 +100,8 @@ class ShortDump:
         """Yield each event, valid until the next, and whether it has a checksum.
         Like `event_of`, yield only the first 16 MiB of a larger one, so that memory stays bounded.
         """
-        framer, has_checksum = Framer(semi_sync=False, buffers=Buffers(_EVENTS_BUFFER)), False
+        framer = Framer(semi_sync=False, buffers=Buffers(_EVENTS_BUFFER))
+        has_checksum = False
         for packets in self._receive(framer):
             for packet in packets.tolist():
                 event = event_of(framer.buffer, packet)
@@ -113,7 +114,8 @@ class ShortDump:
 
     def blocks(self) -> Generator[tuple[memoryview, Offsets]]:
         """Yield a buffer and its packets, which hold whole events of any size, and are valid until the next block."""
-        framer, parts = Framer(semi_sync=False), []
+        framer = Framer(semi_sync=False)
+        parts = []
         for packets in self._receive(framer):
             parts.append(packets)
             if not is_continued(framer.buffer, packets):

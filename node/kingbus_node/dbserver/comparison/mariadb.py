@@ -30,7 +30,8 @@ class MariadbComparison(Comparison):
         return ",".join(runs)
 
     def without_errant(self) -> ServerGtids:
-        logged, applied = self._common(self._logged), self._common(self._applied)
+        logged = self._common(self._logged)
+        applied = self._common(self._applied)
         position = MariadbState.by_sequence([*logged, *applied]).position()
         return replace(self._server, executed=MariadbState.by_sequence(logged), applied=MariadbState(position.values()))
 
@@ -72,7 +73,8 @@ class MariadbComparison(Comparison):
         For the log's domains this includes transactions that it applied without logging, and those removed by RESET
         MASTER, after which the first file has an empty GTID_LIST although the sequence numbers continue.
         """
-        purged, first = MariadbState.expect(self._server.purged).copy(), self._server.first
+        purged = MariadbState.expect(self._server.purged).copy()
+        first = self._server.first
         if first and first.sequence > 1 and self._log.newest(first.domain) and not purged.newest(first.domain):
             purged.update(first.domain, first.server, first.sequence - 1)
         for gtid in self._applied.position().values():
@@ -122,7 +124,8 @@ class MariadbComparison(Comparison):
         mariadb-operator clears gtid_slave_pos when it promotes a replica, which has logged nothing. Only the numbering,
         which goes on, then shows what it has applied. `purged_position` has any transactions in between.
         """
-        first, purged = self._server.first, self._server.purged
+        first = self._server.first
+        purged = self._server.purged
         if first is None or purged is None or MariadbState.expect(purged).newest(last.domain) is not None:
             return False
         return first.domain == last.domain and first.server != last.server and first.sequence > last.sequence

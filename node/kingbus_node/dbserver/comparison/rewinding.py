@@ -92,7 +92,8 @@ class MariadbHistory(LogHistory):
     def may_have_skipped(self, server: ServerGtids, lost: ExecutedSet, locate: Locate) -> bool:  # noqa: ARG002
         kept = MariadbState.expect(self.compare(server).without_errant().executed)
         for gtid in MariadbState.expect(lost):
-            newest, applied = kept.newest(gtid.domain), server.applied.newest(gtid.domain)
+            newest = kept.newest(gtid.domain)
+            applied = server.applied.newest(gtid.domain)
             # A replica moves gtid_slave_pos past the events that it skips.
             if newest is None or newest.server != gtid.server or (applied and applied.sequence > newest.sequence):
                 return True

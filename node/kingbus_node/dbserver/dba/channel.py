@@ -29,7 +29,8 @@ class ReplicaChannel:
     """The temporary channel or the `default` one, which need not exist yet. Methods raise ServerError."""
 
     def __init__(self, session: DbaSession, *, default: bool = False) -> None:
-        self._session, self._is_default = session, default
+        self._session = session
+        self._is_default = default
         self._name = _statement_name(session.dialect, default=default)
 
     def others(self) -> list[ChannelStatus]:
@@ -82,7 +83,8 @@ class ReplicaChannel:
 
     def use_auto_position(self) -> None:
         """Make the running channel of a MySQL server continue after its GTIDs. A kill cannot leave it stopped."""
-        dialect, name = self._session.dialect, self._name
+        dialect = self._session.dialect
+        name = self._name
         change = dialect.change_source({"AUTO_POSITION": 1}, name)
         self._session.run(dialect.stop_replica(name), change, dialect.start_replica(name), timeout=STOP_TIMEOUT)
 

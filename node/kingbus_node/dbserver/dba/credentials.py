@@ -42,10 +42,12 @@ def add_password(server: Executor, account: Credentials, old: bytes, new: bytes)
 
     An account that has missed an earlier change, and so lacks `old`, loses the password that it has instead.
     """
-    current, has_second = account.method_for(old), can_accept_both(server.dialect, account, old)
+    current = account.method_for(old)
+    has_second = can_accept_both(server.dialect, account, old)
     if server.dialect.takes_password_hash:
         outdated = current or next(method for method in account.methods if method.is_password)
-        methods, at = list(account.methods), account.methods.index(outdated)
+        methods = list(account.methods)
+        at = account.methods.index(outdated)
         methods[at : at + 1] = [outdated.replaced(new), *([current or outdated.replaced(old)] if has_second else [])]
         return [_with_methods(server, account, methods)]
     if not has_second:

@@ -61,7 +61,8 @@ def prepared_xa(server: Queries) -> list[str]:
 
 
 def _xid(row: Mapping[str, str | None]) -> str:
-    data, length = bytes.fromhex(str(row["data"]).removeprefix("0x")), int(row["gtrid_length"] or 0)
+    data = bytes.fromhex(str(row["data"]).removeprefix("0x"))
+    length = int(row["gtrid_length"] or 0)
     parts = (
         quote(part.decode()) if part.isascii() and part.decode().isprintable() else f"X'{part.hex()}'"
         for part in (data[:length], data[length:])

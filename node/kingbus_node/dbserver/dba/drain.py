@@ -30,7 +30,8 @@ class DirectDrain:
 
     def __init__(self, login: Login, address: Address) -> None:
         """Check the login, and change nothing."""
-        self._login, self._address = login, address
+        self._login = login
+        self._address = address
         with self._connect():
             pass
 

@@ -79,9 +79,11 @@ def _detach_from_roles(session: DbaSession, user: str, host: str) -> None:
     columns = [str(name) for name, *_ in session.query("SHOW COLUMNS FROM mysql.user") if str(name).lower() in held]
     if rows := session.table(f"SELECT {', '.join(columns)} FROM mysql.user WHERE {account}"):
         before = ", ".join(f"{name} = {quote(str(value))}" for name, value in rows[0].items())
-        create, undo = [], f"UPDATE mysql.user SET {before} WHERE {account}"
+        create = []
+        undo = f"UPDATE mysql.user SET {before} WHERE {account}"
     else:
         values = f"User = {quote(user)}, Host = {quote(host)}, account_locked = 'Y'"
-        create, undo = [f"INSERT INTO mysql.user SET {values}"], f"DELETE FROM mysql.user WHERE {account}"
+        create = [f"INSERT INTO mysql.user SET {values}"]
+        undo = f"DELETE FROM mysql.user WHERE {account}"
     granted = ", ".join(f"{name} = 'Y'" for name in columns)
     session.run(*create, f"UPDATE mysql.user SET {granted} WHERE {account}", FLUSH_PRIVILEGES, "SET ROLE NONE", undo)

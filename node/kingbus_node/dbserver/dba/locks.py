@@ -39,7 +39,8 @@ class StatementLock:
     """
 
     def __init__(self, server: Queries, connect: Callable[[], ServerConnection], name: str) -> None:
-        self._server, self._connect = server, connect
+        self._server = server
+        self._connect = connect
         self.prefix = f"/* {name} */ "
         """A statement that begins with this holds the lock while it runs."""
         self._own: int | None = None

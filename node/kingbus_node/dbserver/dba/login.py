@@ -110,7 +110,9 @@ class Login:
     @classmethod
     def of_node(cls, settings: SourceSettings) -> Self:
         """Return a node's account, whose password goes only to the servers that the node trusts. Raises Refused."""
-        user, password, trusts = read_user(settings), read_password(settings.password_file), settings.get_public_key
+        user = read_user(settings)
+        password = read_password(settings.password_file)
+        trusts = settings.get_public_key
         return cls(user, password, settings.tls, settings.public_key_file, is_node=True, trusts_server=trusts)
 
     @classmethod
@@ -302,7 +304,8 @@ def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
     for name in (*_UNSUPPORTED, *(() if ca else ("ssl-capath",))):
         if options.get(name):
             raise OperationError(f"{file}: Kingbus does not support {name}. Use an option file with ssl-ca instead")
-    verify, enabled = switch("ssl-verify-server-cert"), switch("ssl")
+    verify = switch("ssl-verify-server-cert")
+    enabled = switch("ssl")
     if "ssl-mode" in options:
         mode = (options["ssl-mode"] or "").lower().replace("_", "-")
         if mode not in get_args(TlsMode):

@@ -123,7 +123,8 @@ def _parse_option(line: str) -> Option:
 
 def _without_comment(line: str) -> str:
     """Cut the line at the first ``#`` outside quotes."""
-    quote, escaped = "", False
+    quote = ""
+    escaped = False
     for at, character in enumerate(line):
         if character in "'\"" and not escaped:
             quote = character if not quote else "" if quote == character else quote

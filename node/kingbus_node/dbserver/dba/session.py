@@ -51,7 +51,8 @@ class DbaSession(Executor):
 
     def __init__(self, login: Login, address: Address, observer: Observer | None = None, *, job: Job) -> None:
         """Log in. Also raises OperationError, for an account that lacks privileges for the `job`."""
-        self.address, self.job = address, job
+        self.address = address
+        self.job = job
         self.observer = observer or Observer()
         unlogged = "" if job & (Job.ATTACH | Job.UNDO) else ", sql_log_bin = 0"
         self._unshown = [f"SET SESSION sql_mode = ''{unlogged}"]  # what the shown statements depend on
@@ -148,10 +149,12 @@ class DbaSession(Executor):
         No server with `PROVISION_LOCK` is promoted, so a command that leaves the data alone names another lock.
         """
         is_free = f"(IS_FREE_LOCK('{PROVISION_LOCK}') OR IS_USED_LOCK('{PROVISION_LOCK}') = CONNECTION_ID())"
-        is_locked, others = get_lock(self, name, seconds), []
+        is_locked = get_lock(self, name, seconds)
+        others = []
         if is_locked is None:
             substitute = self._statement_lock(name)
-            is_locked, others = substitute.acquire(seconds, self.tick), substitute.holders()
+            is_locked = substitute.acquire(seconds, self.tick)
+            others = substitute.holders()
         if not is_locked or self.value(f"SELECT {is_free}") != "1":
             holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{PROVISION_LOCK}'), IS_USED_LOCK('{name}'))")
             holder = holder or str(min(others, default=""))

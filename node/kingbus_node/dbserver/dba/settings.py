@@ -160,7 +160,8 @@ def set_statements(current: Variables, wanted: Mapping[str, str], scope: str = "
     changes = _changes(current, wanted)
     steps = [(name, value) for name, value in changes.items() if name != "gtid_mode"]
     if "gtid_mode" in changes:  # it changes one step at a time, and is ON only under enforce_gtid_consistency
-        old, new = GTID_MODES.index(current["gtid_mode"]), GTID_MODES.index(changes["gtid_mode"])
+        old = GTID_MODES.index(current["gtid_mode"])
+        new = GTID_MODES.index(changes["gtid_mode"])
         if old < new:
             steps += [("gtid_mode", mode) for mode in GTID_MODES[old + 1 : new + 1]]
         else:

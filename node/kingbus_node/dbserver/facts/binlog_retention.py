@@ -119,7 +119,8 @@ def _by_variables(variables: Variables) -> BinlogRetention:
     seconds = round(float(variables.get(name, "0")) * unit)
     basis = f"{name} = {variables.get(name, '0')}"
     if variables.get("binlog_expire_logs_auto_purge") == "OFF":
-        seconds, basis = 0, "binlog_expire_logs_auto_purge = OFF"
+        seconds = 0
+        basis = "binlog_expire_logs_auto_purge = OFF"
     max_bytes = None
     if limit := next((each for each in _SIZE_LIMITS if int(variables.get(each, "0"))), None):
         max_bytes = int(variables[limit])

@@ -158,7 +158,8 @@ def read_waiting_sessions(server: Queries, received: ExecutedSet | None, *, read
     `received` has the transactions that the server has sent, and that are therefore complete in its binlog.
     `reads_tables`: whether to read system tables, too. Opening one can need the disk, or a free page.
     """
-    sessions, is_mariadb = read_sessions(server), server.dialect.is_mariadb
+    sessions = read_sessions(server)
+    is_mariadb = server.dialect.is_mariadb
     committing = [session for session in sessions if session.state in _COMMITTING]
     stage = _commit_stage(server, committing, received) if committing else None
     slow = [(session, _verb(session)) for session in sessions if session.statement and session.seconds > 0]

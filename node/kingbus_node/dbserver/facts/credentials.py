@@ -39,8 +39,10 @@ class Credentials:
 
 def read_credentials(server: Queries, user: str) -> list[Credentials]:
     """Return the accounts with this user name. Raises ServerError."""
-    dialect, where = server.dialect, f"WHERE User = {quote(user)}"
-    stored, second = "authentication_string", "NULL"
+    dialect = server.dialect
+    where = f"WHERE User = {quote(user)}"
+    stored = "authentication_string"
+    second = "NULL"
     if dialect.is_mariadb:
         stored = "IF(authentication_string = '', Password, authentication_string)"
     elif dialect.has_second_password:

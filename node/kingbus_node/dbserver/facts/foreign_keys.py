@@ -118,7 +118,8 @@ def _read_keys(server: Queries, condition: str) -> Iterator[ForeignKey]:
 
 def _listing(server: Queries, parent: TableName) -> tuple[str, str] | None:
     """Return InnoDB's list of foreign keys, and the condition for those that refer to a table."""
-    database, table = parent.database or "", parent.table or ""
+    database = parent.database or ""
+    table = parent.table or ""
     if server.dialect.has_data_dictionary:
         return "information_schema.INNODB_FOREIGN", f"REF_NAME = {quote(f'{database}/{table}')}"
     if server.dialect.is_mariadb and (names := _file_names(server, database, table)):

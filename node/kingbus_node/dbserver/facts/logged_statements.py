@@ -35,7 +35,8 @@ def read_logged_statements(connection: ServerConnection, start: FilePosition, en
 
 def _statement_events(dump: ShortDump, end: FilePosition) -> Iterator[EventBlock]:
     """Yield the events that may hold a statement other than BEGIN, each after its GTID event."""
-    gtid, is_last_file = b"", False
+    gtid = b""
+    is_last_file = False
     for event, has_checksum in dump.events():
         kind = event[4]
         if kind == EventType.ROTATE:

@@ -47,7 +47,8 @@ class Management:
 
 def read_management(server: Queries) -> Management:
     """Return the rights of the session's account, with its active roles."""
-    grants, dialect = read_grants(server), server.dialect
+    grants = read_grants(server)
+    dialect = server.dialect
     may_change_replication = grants.has(dialect.replica_admin_privilege) or (
         dialect.super_implies_others and grants.has("SUPER")
     )

@@ -79,7 +79,8 @@ def _outlines(rows: Iterator[Mapping[str, str | None]]) -> list[Outline]:
     outlines: list[Outline] = []
     current: Outline | None = None
     for row in rows:
-        kind, info = row["Event_type"], row["Info"] or ""
+        kind = row["Event_type"]
+        info = row["Info"] or ""
         if kind == "Gtid":
             found = _GTID.search(info)
             current = Outline(MariadbGtid.parse(found[1])) if found else None

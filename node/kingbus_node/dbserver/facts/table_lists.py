@@ -19,7 +19,8 @@ def read_table_names(server: Queries, database: str, condition: str = "TRUE") ->
 
 def read_view_texts(server: Queries, database: str) -> dict[TableName, str]:
     """Return the query of each view in a database, which is '' for an account without SHOW VIEW."""
-    columns, where = "TABLE_SCHEMA, TABLE_NAME, VIEW_DEFINITION", f"TABLE_SCHEMA = {quote(database)}"
+    columns = "TABLE_SCHEMA, TABLE_NAME, VIEW_DEFINITION"
+    where = f"TABLE_SCHEMA = {quote(database)}"
     rows = (row.values() for row in server.table(f"SELECT {columns} FROM information_schema.VIEWS WHERE {where}"))
     return {TableName(schema, name): text or "" for schema, name, text in rows if schema == database}
 

@@ -55,7 +55,8 @@ def _exact_double(value: str) -> str:
     MySQL 8 rounds the text to 22 characters. A value that may need more is printed without its sign, and if it is
     small, after a multiplication by a power of two, which is exact.
     """
-    size, scale = f"ABS({value})", repr(2.0**537)
+    size = f"ABS({value})"
+    scale = repr(2.0**537)
     scaled = (
         f"CASE WHEN {size} > 1 THEN CONCAT('a', {size}) WHEN {size} > 1e-150 THEN CONCAT('b', {size} * {scale}) "
         f"ELSE CONCAT('c', {size} * {scale} * {scale}) END"

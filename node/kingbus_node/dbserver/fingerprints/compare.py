@@ -57,7 +57,8 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
     catalog = Catalog(actual, scope, expected.dialect)
 
     def start(name: ObjectName) -> Callable[[], None]:
-        stored, table = objects[name], catalog.open(name)
+        stored = objects[name]
+        table = catalog.open(name)
         findings.compare_definitions(name, stored.definition, table.digests)
         if not (stored.chunks and table.has_rows):
             return lambda: None
@@ -124,7 +125,8 @@ class Findings:
 
 def _sum_both(leader: Table, follower: Table, within: KeyRange, rows: int) -> list[Pair]:
     """Sum up a range of two tables with the same key, in chunks that have that many `rows` of `leader`."""
-    started, followed = [], {}
+    started = []
+    followed = {}
     for chunk in leader.start_chunks(within, rows):
         started.append(chunk)
         followed[chunk.range] = follower.start(chunk.range)

@@ -64,7 +64,9 @@ def _without_default_actions(foreign_key: Sequence[str]) -> list[str]:
 
 
 def _add_column(clause: ColumnClause, parts: dict[Part, list[object]]) -> None:
-    name, kind, collation = clause.column.name, clause.column.type, clause.column.collation
+    name = clause.column.name
+    kind = clause.column.type
+    collation = clause.column.collation
     for keyword, expression in clause.expressions:
         parts[Part.CHECKS if keyword == "check" else Part.EXPRESSIONS].append([name, *expression])
     if kind in TEXT_TYPES:

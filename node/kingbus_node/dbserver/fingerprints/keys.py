@@ -40,10 +40,12 @@ class KeyColumn:
 
     def condition(self, operator: str, value: str) -> str:
         """Compare the column with a value in the order of the index, so that ``>`` means later."""
-        name, operator = self.column.quoted_name, self.in_value_order(operator)
+        name = self.column.quoted_name
+        operator = self.in_value_order(operator)
         if self.column.type == "enum" and operator != "=":
             # A server finds no range of an index for < or > on an ENUM.
-            number, members = int(value), range(len(self.column.members) + 1)
+            number = int(value)
+            members = range(len(self.column.members) + 1)
             beyond = members[number + 1 :] if ">" in operator else members[:number]
             chosen = [*beyond, number] if "=" in operator else beyond
             return f"{name} IN ({', '.join(map(str, chosen))})" if chosen else "FALSE"

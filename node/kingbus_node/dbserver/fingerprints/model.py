@@ -200,7 +200,8 @@ class Difference:
                 rows = "row" if self.actual_rows == 1 else "rows"
                 count = f"has {self.actual_rows:,} {rows} instead of {self.expected_rows:,}"
                 what = "has other values" if self.actual_rows == self.expected_rows else count
-                shown, more = self.ranges[:_RANGES_SHOWN], len(self.ranges[_RANGES_SHOWN:])
+                shown = self.ranges[:_RANGES_SHOWN]
+                more = len(self.ranges[_RANGES_SHOWN:])
                 return "".join(
                     [what, *(f", at {one}" for one in shown), f", and in {more:,} more places" if more else ""]
                 )

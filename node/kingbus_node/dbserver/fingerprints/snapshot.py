@@ -86,7 +86,8 @@ class Snapshot(Queries):
     def __init__(
         self, connect: Callable[[], ServerConnection], *, connections: int = 1, tick: Tick | None = None
     ) -> None:
-        self._connect, self._tick = connect, tick
+        self._connect = connect
+        self._tick = tick
         self._jobs: queue.SimpleQueue[Callable[[ServerConnection], None] | None] = queue.SimpleQueue()
         self._unfinished: set[object] = set()
         self._closed = threading.Event()

@@ -54,7 +54,8 @@ class Catalog:
     """
 
     def __init__(self, snapshot: Snapshot, scope: Scope, origin: Dialect, copy: Dialect | None = None) -> None:
-        self._snapshot, self._with_history = snapshot, origin.can_load_history
+        self._snapshot = snapshot
+        self._with_history = origin.can_load_history
         self._exact_json = origin.marks_json_doubles == (copy or origin).marks_json_doubles
         self.types: Mapping[ObjectName, str] = {
             name: str(kind)
@@ -89,7 +90,8 @@ class Table:
     def __init__(
         self, snapshot: Snapshot, name: ObjectName, definition: CreateTable, *, with_history: bool, exact_json: bool
     ) -> None:
-        self._snapshot, self.name = snapshot, name
+        self._snapshot = snapshot
+        self.name = name
         # A sequence has only options. Like an AUTO_INCREMENT counter, its position is in no snapshot, and may be ahead
         # in a right copy.
         self.digests = table_digests(definition) if definition.columns else digests({Part.OPTIONS: definition.words})
@@ -139,7 +141,8 @@ class Table:
 
     def start_chunks(self, within: KeyRange = WHOLE_TABLE, rows: int = 0) -> Iterator[StartedChunk]:
         """Cut a range into chunks, by default of `CHUNK_ROWS`, and start to sum up each."""
-        after, number = within.after, 0
+        after = within.after
+        number = 0
         while self.key is not None:
             size = rows or CHUNK_ROWS * (1 + number // 100)
             try:
@@ -151,7 +154,8 @@ class Table:
             if last is None or last in (within.last, after):
                 break
             yield StartedChunk(KeyRange(after, last), self.start(KeyRange(after, last)), size)
-            after, number = last, number + 1
+            after = last
+            number = number + 1
         yield StartedChunk(KeyRange(after, within.last), self.start(KeyRange(after, within.last)))
 
     def finish(self, started: Sequence[StartedChunk], within: KeyRange = WHOLE_TABLE) -> tuple[Chunk, ...]:

@@ -131,7 +131,8 @@ class ApplierWatch:
 
 def _has_kept_working(session: ServerSession, first: _Sighting, now: _Sighting) -> bool:
     """Return whether a session is in the same transaction or statement as at the first sighting."""
-    before, after = first.transactions.get(session.id), now.transactions.get(session.id)
+    before = first.transactions.get(session.id)
+    after = now.transactions.get(session.id)
     if before is not None and after is not None and before.started == after.started:
         return True
     return session.command != "Sleep" and session.seconds >= int(now.at - first.at)

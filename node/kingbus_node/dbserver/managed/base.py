@@ -81,7 +81,8 @@ class ManagedServer(ABC):
         reconnect: Callable[[], tuple[Executor, ClusterIdentity]] | None = None,
     ) -> None:
         """`old_plugin`: MySQL has rpl_semi_sync_master. Only for a dry run, which may not be able to ask."""
-        self._server, self.cluster = server, cluster
+        self._server = server
+        self.cluster = cluster
         self.dialect = server.dialect
         self._reconnect = reconnect
         self._old_plugin = old_plugin
@@ -407,7 +408,8 @@ class ManagedServer(ABC):
         """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.
         `disabled` names the events that were disabled there: a replica gives all events the same status.
         """
-        enabled, errors = [], []
+        enabled = []
+        errors = []
         for event in list_events(self._server, REPLICATED):
             if event.name not in disabled:
                 try:

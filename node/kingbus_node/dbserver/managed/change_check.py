@@ -29,7 +29,8 @@ class ChangeCheck:
     def __init__(self, server: Queries) -> None:
         variables = (f"@@GLOBAL.{name}" for name in read_polled_variables(server))
         values = ", ".join(f"IFNULL(HEX({value}), '-')" for value in (*variables, *_STATE))
-        self._server, self._query = server, f"SELECT CONCAT_WS(',', {values})"
+        self._server = server
+        self._query = f"SELECT CONCAT_WS(',', {values})"
         self._first = server.required_value(self._query)
 
     def has_changed(self) -> bool:

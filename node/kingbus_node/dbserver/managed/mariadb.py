@@ -50,7 +50,8 @@ class MariadbServer(ManagedServer):
         Without such a waiter, any session may become one before its kill arrives. KILL SOFT closes the connection and
         lets the commit wait. It is used only then, because not even a shutdown ends that wait.
         """
-        stuck, killed = self._stuck_waiters(), set[int]()
+        stuck = self._stuck_waiters()
+        killed = set[int]()
         for _ in range(KILL_ROUNDS):  # if administrators keep logging in, the waiter stays
             sessions = read_sessions(self._server)
             stuck &= _waiters(sessions)
@@ -135,7 +136,8 @@ class MariadbServer(ManagedServer):
         return quote(str(read_gtids(self._server).highest()))
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
-        dialect, name = self.dialect, self._first_channel().name
+        dialect = self.dialect
+        name = self._first_channel().name
         self._control_replication(deadline(), dialect.stop_replica(name))
         channel = self._first_channel()
         options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}

@@ -83,7 +83,8 @@ class MysqlServer(ManagedServer):
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         # The applier keeps running, so the relay log is kept, and a long transaction delays nothing.
-        dialect, name = self.dialect, self._first_channel().name
+        dialect = self.dialect
+        name = self._first_channel().name
         self._control_replication(deadline(), dialect.stop_replica(name, "IO_THREAD"))
         channel = self._first_channel()
         options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}

@@ -78,7 +78,8 @@ def poll_server(
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_polled_variables(server)
     status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *SKIP_STATUS))
-    access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
+    access = Access.of(dialect, variables)
+    semi_sync = SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
     boot = read_boot(server)
     origins = origin_reader.read(server, boot, variables) if dialect.has_set_persist else None

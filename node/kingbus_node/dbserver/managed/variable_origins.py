@@ -31,14 +31,17 @@ class OriginReader:
 
     def read(self, server: Queries, boot: int, variables: Variables) -> Origins:
         """`boot` is the server's start time, and `variables` include the `MODE_VARIABLES`. Raises ServerError."""
-        origins, mode = self._origins, [variables[name] for name in MODE_VARIABLES]
+        origins = self._origins
+        mode = [variables[name] for name in MODE_VARIABLES]
         if origins is None or boot != self._boot:
             origins = _read_origins(server)
         elif mode != self._mode:
             origins = replace(origins, mode_changed=True)
         elif variables["offline_mode"] == "ON" and not origins.mode_changed:
             origins = _read_origins(server)  # it may have been opened, written to and fenced again between two polls
-        self._origins, self._boot, self._mode = origins, boot, mode
+        self._origins = origins
+        self._boot = boot
+        self._mode = mode
         return origins
 
 

@@ -38,7 +38,8 @@ def table_sums(server: Server) -> dict[str, TableSum]:
 def differences(left: Server, right: Server) -> list[str]:
     """Return one sentence per difference; an empty list if both servers hold the same data."""
     found = []
-    a, b = table_sums(left), table_sums(right)
+    a = table_sums(left)
+    b = table_sums(right)
     for table in sorted(a.keys() | b.keys()):
         if table not in a or table not in b:
             found.append(f"{table} is only on {left if table in a else right!r}")
@@ -66,7 +67,8 @@ def _row_differences(table: str, left: Server, right: Server) -> str:
     """Describe the first few rows that differ, by their first column (usually the key)."""
     columns = _columns(left)[table]
     statement = f"SELECT `{next(iter(columns))}`, {_row_hash(columns)} FROM {_quoted(table)}"
-    a, b = left.sql(statement), right.sql(statement)
+    a = left.sql(statement)
+    b = right.sql(statement)
     unique = (left, set(a) - set(b)), (right, set(b) - set(a))
     shown = {repr(server): sorted(str(row[0])[:40] for row in rows)[:_SHOWN] for server, rows in unique}
     return f"{table} has {len(a)} rows on {left!r}, {len(b)} on {right!r}; rows found on one side only: {shown}"

@@ -152,7 +152,8 @@ def _is_complete(directory: Path) -> bool:
 def _build(release: Release, directory: Path, progress: Progress) -> None:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    root, scripts = directory / "root", directory / "bin"
+    root = directory / "root"
+    scripts = directory / "bin"
 
     def report(text: str) -> None:
         progress(f"{release.name}: {text}")
@@ -271,7 +272,9 @@ def _from_path(release: Release, reason: PackageError, progress: Progress) -> Se
     search = os.pathsep.join([os.environ.get("PATH", os.defpath), *_SERVER_FOLDERS])
     programs = _PROGRAMS[release.flavor]
     found = {program: shutil.which(program, path=search) for program in programs}
-    server, binlog, dump = (found[programs[0]], found[programs[3]], found[programs[4]])
+    server = found[programs[0]]
+    binlog = found[programs[3]]
+    dump = found[programs[4]]
     advice = (
         f"Install {programs[0]} and {programs[3]}, version {release.series}, so that they are on PATH.\n"
         f"Downloading {release.name} failed: {reason}"

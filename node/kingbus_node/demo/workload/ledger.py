@@ -109,13 +109,15 @@ class Ledger:
             self.evidence[kind] += 1
 
     def _run(self, list_id: int) -> None:
-        entry, in_doubt = 1, False
+        entry = 1
+        in_doubt = False
         while not self._stopping.is_set():
             try:
                 with closing(self._connect(self._ports[list_id])) as connection, connection.cursor() as cursor:
                     while not self._stopping.is_set():
                         self._append(cursor, list_id, entry, in_doubt=in_doubt)
-                        entry, in_doubt = entry + 1, False
+                        entry = entry + 1
+                        in_doubt = False
                         if entry % 5 == 0:
                             self._read(cursor)
                         self._stopping.wait(self.pause)

@@ -108,7 +108,8 @@ class Workload:
             (211, self._write_large),
             (307, self._rotate),
         )
-        step, due = 0, time.monotonic()
+        step = 0
+        due = time.monotonic()
         with closing(self._source.connect()) as connection, connection.cursor() as cursor:
             while not self._stopping.is_set():
                 step += 1
@@ -121,7 +122,8 @@ class Workload:
 
     def _place_order(self, cursor: Cursor) -> None:
         """Write the usual transaction: one order and its payment."""
-        customer, total = self._random.randint(1, _CUSTOMERS), self._random.randint(1, 100_000) / 100
+        customer = self._random.randint(1, _CUSTOMERS)
+        total = self._random.randint(1, 100_000) / 100
         cursor.execute("BEGIN")
         cursor.execute(
             "INSERT INTO shop.orders (customer, details, total) VALUES (%s, %s, %s)",

@@ -38,7 +38,8 @@ class DirectDrainResult:
 
 def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDrainResult:
     """Fence the server, or undo that. Raises OperationError."""
-    server, primary = str(request.server), request.primary
+    server = str(request.server)
+    primary = request.primary
     is_source = primary is not None and primary.server == server
     is_managed = primary is not None and bool(primary.managed)
     is_off = primary is not None and not is_managed and (primary.managed is False or primary.protected.state == "off")

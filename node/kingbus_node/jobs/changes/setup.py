@@ -74,14 +74,17 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     """Write the files of the hosts that are new, and the scripts. Raises SetupError, OperationError, ServerError,
     CertificatesError, ConfigError, ValueError and OSError.
     """
-    directory, hosts, known = request.directory, request.hosts, known_hosts(request.directory)
+    directory = request.directory
+    hosts = request.hosts
+    known = known_hosts(request.directory)
     is_adding = not set(hosts) <= set(known)
     if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
         more = f"; {directory} has files for {', '.join(known)}" if known else ""
         raise SetupError(f"expected each host once, and either only new hosts or only existing ones{more}")
     if not known and len(hosts) in (0, 2):
         raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
-    notes, local = [], []
+    notes = []
+    local = []
     if known:
         files = ClusterFiles(directory)
         files.refuse_conflicts()

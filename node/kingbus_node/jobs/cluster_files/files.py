@@ -194,9 +194,11 @@ class ClusterFiles:
 
     def _texts(self, documents: Mapping[Path, Document]) -> dict[Path, bytes]:
         """Return the content of each configuration that has changed, unless it will follow the shared one."""
-        top, texts = self.directory, {}
+        top = self.directory
+        texts = {}
         for home, new in documents.items():
-            host, path = "" if home == top else home.name, home / CONFIGURATION
+            host = "" if home == top else home.name
+            path = home / CONFIGURATION
             if self._merge is not None and host:
                 if layout.flatten(new) != self._merge.settings.of(host, layout.flatten(documents[top])):
                     texts[path] = self._merge.text(host, new)
@@ -355,7 +357,8 @@ class ClusterFiles:
 
     def overrides(self, host: str) -> list[str]:
         """Return the shared settings and files in whose place a host has its own."""
-        shared, own = layout.flatten(self._documents[self.directory]), layout.flatten(self.document(host))
+        shared = layout.flatten(self._documents[self.directory])
+        own = layout.flatten(self.document(host))
         keys = [key for key in layout.differing_keys(shared, own) if not layout.is_own(key)]
         return keys + [name for name in self.own_files(host) if self._content(self.directory / name) is not None]
 

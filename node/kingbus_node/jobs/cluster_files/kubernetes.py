@@ -55,7 +55,8 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
     """Add the manifests to the changes of `files`. An existing BinlogCluster keeps its other fields, and gives the
     name. Raises ConfigError and OSError.
     """
-    path, config = files.directory / MANIFESTS / _CLUSTER, files.config
+    path = files.directory / MANIFESTS / _CLUSTER
+    config = files.config
     old = read_document(path) if path.exists() else None
     try:
         cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
@@ -85,7 +86,8 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
         ) from error
     if cluster != old:
         files.changes[path] = to_yaml(cluster)
-    path, text = path.with_name(_SECRETS), _secrets_text(_with_revised(secrets, files.directory))
+    path = path.with_name(_SECRETS)
+    text = _secrets_text(_with_revised(secrets, files.directory))
     if not path.exists() or path.read_bytes() != text:
         files.changes[path] = text
 
@@ -162,7 +164,8 @@ def _set_optional(section: Document, key: str, value: Sequence[object]) -> None:
 
 
 def _set_modes(failover: Document, settings: SourceSettings) -> None:
-    was_on, failover["mode"] = failover.get("mode", "Off") != "Off", settings.failover.mode.capitalize()
+    was_on = failover.get("mode", "Off") != "Off"
+    failover["mode"] = settings.failover.mode.capitalize()
     if failover["mode"] == "Off":
         failover |= {"keepService": True} if was_on else {}  # applications may write through it
         return
@@ -194,9 +197,12 @@ def files_of(
 
     `server_ids`: those that the source and the replicas see. Raises ConfigError if a Secret lacks a key.
     """
-    spec, users = cluster["spec"], users_secret(cluster)
-    source, passwords = spec["source"], read_secret(users)
-    files, keys = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}, dict[str, SecretKey]()
+    spec = cluster["spec"]
+    users = users_secret(cluster)
+    source = spec["source"]
+    passwords = read_secret(users)
+    files = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}
+    keys = dict[str, SecretKey]()
 
     def file(name: str, reference: Document, key: str) -> str:
         if not (value := read_secret(reference["name"]).get(key)):
@@ -217,7 +223,8 @@ def files_of(
         return name
 
     def account(reference: Document, user: str, password: str, *, is_used: bool = True) -> tuple[str, str]:
-        user_key, password_key = reference.get("usernameKey", "username"), reference.get("passwordKey", "password")
+        user_key = reference.get("usernameKey", "username")
+        password_key = reference.get("passwordKey", "password")
         if "username" in reference:
             files[user] = reference["username"].encode()
         else:
@@ -242,7 +249,8 @@ def files_of(
         settings["failover"] |= zip(_ADMIN_FILES, account(reference, *_ADMIN_FILES.values()), strict=True)
     if trusted := _trusted_keys(source, read_secret):
         files[PUBLIC_KEYS], settings["public_key_file"] = trusted, PUBLIC_KEYS
-    mode, reference = source.get("tls", {}).get("mode", "Preferred"), source.get("tls", {}).get("secretRef")
+    mode = source.get("tls", {}).get("mode", "Preferred")
+    reference = source.get("tls", {}).get("secretRef")
     tls = settings["tls"] = {"mode": {name: key for key, name in _TLS_MODES.items()}.get(mode, mode.lower())}
     if mode in _TLS_MODES.values():
         tls["ca"] = file(SOURCE_CA, reference, reference.get("caKey", "ca.crt"))
@@ -260,11 +268,13 @@ def files_of(
 
 def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecret) -> Document:
     """Return ``spec.source`` with the servers, modes and public keys that `files_of` has after a command."""
-    source, settings = cluster["spec"]["source"], files.config.source
+    source = cluster["spec"]["source"]
+    settings = files.config.source
     changed: Document = copy.deepcopy(source)
     failover = changed["failover"]
     _set_modes(failover, settings)
-    endpoints, candidates = _endpoints(settings.endpoints), _endpoints(settings.failover.candidates)
+    endpoints = _endpoints(settings.endpoints)
+    candidates = _endpoints(settings.failover.candidates)
     if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
         changed["endpoints"], failover["candidates"] = endpoints, candidates
     _set_optional(failover, "readReplicas", _endpoints(settings.failover.read_replicas))
@@ -301,7 +311,8 @@ def copy_changes(
     cluster: Document, secrets: Mapping[str, Document], running: ClusterFiles, local: ClusterFiles
 ) -> None:
     """Change a directory that `describes` the cluster, wherever a command has changed that."""
-    source, access = cluster["spec"]["source"], cluster["spec"].get("access", {})
+    source = cluster["spec"]["source"]
+    access = cluster["spec"].get("access", {})
 
     def edit(manifest: Document) -> None:
         spec = manifest["spec"]

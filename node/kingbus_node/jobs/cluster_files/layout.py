@@ -89,7 +89,8 @@ def named_files(
     places = [home / name for home in homes for name in inside([users])]
     found = (*(path for place in places for path in place.glob("*")), *new)
     if listed := [users / path.name for path in found if path.parent in places and path.suffix != ".tmp"]:
-        paths, users = [*paths, *listed], users / "users.yaml"
+        paths = [*paths, *listed]
+        users = users / "users.yaml"
     paths += [users.parent / file for name in inside([users]) for file in _password_files(read(name) or b"")]
     paths += [companion for path in paths if path.name for companion in companions(path)]
     backups = () if read(BACKUP_LOGIN) is None else (BACKUP_LOGIN, *BACKUP_UNITS)

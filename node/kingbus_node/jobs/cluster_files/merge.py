@@ -94,7 +94,8 @@ class _Items(Generic[_Value]):
 
     def of(self, host: str, shared: Mapping[str, _Value]) -> dict[str, _Value]:
         """Return a host's own items, and the others of `shared`."""
-        found, own = self.found[host], self.own[host]
+        found = self.found[host]
+        own = self.own[host]
         merged = {item: (found if item in own else shared) for item in {**found, **shared}}
         return {item: values[item] for item, values in merged.items() if item in values}
 
@@ -110,7 +111,9 @@ class Merge:
     """
 
     def __init__(self, configuration: Path, hosts: Sequence[str], reserved: Collection[str]) -> None:
-        self._directory, self._name, self._hosts = configuration.parent, configuration.name, hosts
+        self._directory = configuration.parent
+        self._name = configuration.name
+        self._hosts = hosts
         self._configs: dict[str, Config] = {}
         self._unwritten: set[str] = set()  # hosts whose configuration is not a whole, plain file
         written = {host: self._read_host(host) for host in hosts}
@@ -124,7 +127,8 @@ class Merge:
             if not self._is_first:
                 raise
             self._stored = {}
-        self.settings, self.files = _Items(dict(self._stored)), _Items[bytes]({})
+        self.settings = _Items(dict(self._stored))
+        self.files = _Items[bytes]({})
         self._merge_settings(written)
         self._merge_files({*reserved, *hosts, REPLACED, layout.PEER})
 
@@ -165,7 +169,9 @@ class Merge:
                 ) from None
 
     def _merge_files(self, reserved: Collection[str]) -> None:
-        files, top, named = self.files, self._directory, {}
+        files = self.files
+        top = self._directory
+        named = {}
         self._links: dict[str, set[str]] = {}
         for host in self._hosts:
             home = top / host
@@ -196,7 +202,8 @@ class Merge:
 
     def conflicts(self) -> list[str]:
         """Return a sentence for each item that was edited in both places."""
-        top, name = self._directory, self._name
+        top = self._directory
+        name = self._name
         return [
             *(
                 f"{key} was changed both in {top / name} and, differently, in {top / host / name}"
@@ -241,8 +248,10 @@ class Merge:
             yield from self._writes_of(host)
 
     def _writes_of(self, host: str) -> Iterator[tuple[Path, bytes | None]]:
-        home, read = self._directory / host, functools.partial(self.content, host)
-        old_settings, settings = self.settings.found[host], self.settings.of(host, self.settings.shared)
+        home = self._directory / host
+        read = functools.partial(self.content, host)
+        old_settings = self.settings.found[host]
+        settings = self.settings.of(host, self.settings.shared)
         names = {*layout.named_files(self._configs[host], (home, self._directory), read), *self.files.own[host]}
         old, new = self.files.found[host], {name: data for name in names if (data := read(name)) is not None}
         # Nodes may read this directory, so a list of users comes after the files that it names.

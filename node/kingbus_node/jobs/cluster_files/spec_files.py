@@ -38,7 +38,9 @@ class SpecFiles(ClusterFiles):
         server_ids: tuple[object, object],
         before_change: Callable[[], None] = lambda: None,
     ) -> None:
-        self.cluster, self._secrets, self._before_change = cluster, secrets, before_change
+        self.cluster = cluster
+        self._secrets = secrets
+        self._before_change = before_change
         self._name: Final[str] = cluster["metadata"]["name"]
         self._first, self._keys = kubernetes.files_of(cluster, secrets.values, server_ids)
         self._users: Final = kubernetes.users_secret(cluster)
@@ -162,13 +164,16 @@ class SpecFiles(ClusterFiles):
 
     def password_keys(self) -> dict[str, str]:
         """Return the key with the password of each of the spec's users that has one."""
-        renames, values = self._renames(), self._secrets.values(self._users)
+        renames = self._renames()
+        values = self._secrets.values(self._users)
         keys = {name: renames[entry["password_file"]] for name, entry in self._entries().items()}
         return {name: key for name, key in keys.items() if key in values}
 
     def changed_access(self) -> Document:
         """Return ``spec.access`` with the users of the files. Unchanged ones stay as they are written."""
-        access, before, after = self.cluster["spec"].get("access", {}), self._entries(first=True), self._entries()
+        access = self.cluster["spec"].get("access", {})
+        before = self._entries(first=True)
+        after = self._entries()
         if before == after:
             return dict(access)
 

@@ -36,8 +36,11 @@ class MountedFiles:
     """The files that the operator mounts for `files`, once those are stored. Methods raise OperationError."""
 
     def __init__(self, kubectl: Kubectl, secrets: Secrets, files: SpecFiles, observer: Observer) -> None:
-        self._kubectl, self._observer, self._cluster = kubectl, observer, files.cluster
-        source, access = files.config.source, files.cluster["spec"].get("access", {})
+        self._kubectl = kubectl
+        self._observer = observer
+        self._cluster = files.cluster
+        source = files.config.source
+        access = files.cluster["spec"].get("access", {})
         named = {"source/password": source.password_file, "source-admin/password": source.failover.admin_password_file}
         passwords = secrets.values(users_secret(files.cluster)) if "usersSecretRef" in access else {}
         contents: dict[str, bytes | None] = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}

@@ -55,13 +55,16 @@ class SpecRollout:
     _secrets: Secrets
 
     def __init__(self, kubectl: Kubectl, name: str, reconnect: Callable[[], None]) -> None:
-        self._kubectl, self._name, self._reconnect = kubectl, name, reconnect
+        self._kubectl = kubectl
+        self._name = name
+        self._reconnect = reconnect
         self._checked: Document = {}
 
     @contextlib.contextmanager
     def read(self, server_ids: tuple[object, object] = (1, 2)) -> Iterator[SpecFiles]:
         """Read the BinlogCluster and its Secrets."""
-        cluster, self._secrets = self._kubectl.get("binlogcluster", self._name), Secrets(self._kubectl)
+        cluster = self._kubectl.get("binlogcluster", self._name)
+        self._secrets = Secrets(self._kubectl)
         with tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as links:
             self.files = SpecFiles(Path(links), cluster, self._secrets, server_ids, self._check_users)
             with contextlib.closing(self.files) as files:
@@ -106,7 +109,9 @@ class SpecRollout:
 
     def apply(self) -> None:
         """Store the changes of `files` in the BinlogCluster and its Secrets, and wait until the pods have them."""
-        files, observer, spec = self.files, self._observer, self.files.cluster["spec"]
+        files = self.files
+        observer = self._observer
+        spec = self.files.cluster["spec"]
         source = kubernetes.changed_source(files.cluster, files, self._secrets.values)
         parts = {"source": source, "access": files.changed_access()}
         changed = {name: part for name, part in parts.items() if part != spec.get(name, {})}
@@ -193,7 +198,8 @@ class SpecRollout:
         status = self._kubectl.get("binlogcluster", self._name)["status"]
         if status["observedGeneration"] < self.files.cluster["metadata"]["generation"]:
             return False
-        template, pods = self._kubectl.get("statefulset", self._name)["spec"]["template"], self._pods()
+        template = self._kubectl.get("statefulset", self._name)["spec"]["template"]
+        pods = self._pods()
         if {_spec_digest(pod) for pod in pods if _is_ready(pod)} != {_spec_digest(template)}:
             return False
         running = {pod["metadata"]["name"]: _is_ready(pod) for pod in pods if pod["status"]["phase"] == "Running"}

@@ -52,7 +52,8 @@ def password_key(entry: Document, before: Document | None) -> str:
     A dotted key never works without a filter. It loses its dot only if this command lifts the filter, not if an edit
     has lost it.
     """
-    name, file = entry["user"], entry["password_file"]
+    name = entry["user"]
+    file = entry["password_file"]
     if file in (name, f".{name}") and before is not None and ("tables" in before) == ("tables" in entry):
         return str(file)
     return f".{name}" if "tables" in entry else str(name)

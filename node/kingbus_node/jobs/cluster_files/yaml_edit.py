@@ -24,7 +24,8 @@ def edited_yaml(old: bytes, value: object) -> bytes:
     """Return YAML that holds `value`, with the comments and the style of `old` wherever they still apply."""
     text = decode_text(old).replace("\r\n", "\n")
     editor = YAML()
-    editor.preserve_quotes, editor.width = True, 1000
+    editor.preserve_quotes = True
+    editor.width = 1000
     editor.explicit_start = re.search(r"^---$", text, re.MULTILINE) is not None
     if isinstance(value, list) and (item := re.search(r"^( *)- +(?=\S)", text, re.MULTILINE)):
         editor.indent(sequence=len(item[0]), offset=len(item[1]))

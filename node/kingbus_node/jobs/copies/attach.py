@@ -105,7 +105,8 @@ def attach(
     """Point the server's default channel at the cluster, by GTID or else `at` a position, and start it. Leave the
     server read-only.
     """
-    channel, variables = ReplicaChannel(session, default=True), session.variables()
+    channel = ReplicaChannel(session, default=True)
+    variables = session.variables()
     has_list = session.dialect.has_source_list and at is None  # a list needs GTIDs
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")

@@ -97,7 +97,9 @@ def choose_backup(
             item = replace(item, state=BackupState.COLD)
         return item, chosen
 
-    problems, last_resort, unfit = [], None, ""
+    problems = []
+    last_resort = None
+    unfit = ""
     with_cold_parts = None
     unjudged: ColdBackupError | None = None
     ids = survey.store.ids() if wanted is None else [wanted]

@@ -48,7 +48,9 @@ class CloneGuard:
     """Times the sessions that wait for a clone on its donor. The account needs PROCESS. Methods raise ServerError."""
 
     def __init__(self, donor: Queries, address: Address, limit: float) -> None:
-        self._donor, self._address, self._limit = donor, address, limit
+        self._donor = donor
+        self._address = address
+        self._limit = limit
         self._states: tuple[str, ...] = ("Waiting for clone",)
         if read_variables(donor, ["clone_block_ddl"]).get("clone_block_ddl") != "OFF":  # 8.0.27 added the setting
             self._states += ("Waiting for backup lock",)
@@ -89,8 +91,12 @@ class DumpGuard(Background):
     ) -> None:
         """`stays_connected` reserves a connection: blocked clients may use up all others. Raises ServerError."""
         super().__init__("dump-guard", stop_timeout=2.0)
-        self._connect, self._address, self._grants = connect, address, grants
-        self._sessions, self._limit, self._stays_connected = sessions, limit, stays_connected
+        self._connect = connect
+        self._address = address
+        self._grants = grants
+        self._sessions = sessions
+        self._limit = limit
+        self._stays_connected = stays_connected
         self._since: dict[str, float] = {}  # for each table that is blocked
         self._error: ContentionError | None = None
         self._server = self._open() if stays_connected else None
@@ -193,7 +199,8 @@ def kept_locks_advice(privilege: str, grants: Grants) -> str:
 
 def _find_blocked(server: Queries, tables: Collection[str]) -> list[str]:
     """Return the tables that a new reader would have to wait for."""
-    names, blocked = sorted(tables), []
+    names = sorted(tables)
+    blocked = []
     for start in range(0, len(names), _PROBED_AT_ONCE):
         batch = names[start : start + _PROBED_AT_ONCE]
         try:

@@ -112,7 +112,8 @@ def _differences(profile: DonorProfile, donor: object, recipient: DbaSession) ->
 
 
 def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[str]:
-    facts, name = read_donor(stored.store, stored.backup), recipient.address
+    facts = read_donor(stored.store, stored.backup)
+    name = recipient.address
     profile = facts.profile
     yield from _differences(profile, stored.backup.server, recipient)
     if not stored.backup.at_least:
@@ -160,7 +161,9 @@ def _start_value(server: DbaSession, name: str) -> str:
 def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
     if missing := missing_privileges(donor.grants, donor.dialect, Job.CLONE):
         yield f"{donor.login.user} lacks {', '.join(missing)} on {donor.address}"
-    profile, theirs, ours = read_profile(donor), donor.variables(), recipient.variables()
+    profile = read_profile(donor)
+    theirs = donor.variables()
+    ours = recipient.variables()
     yield from _differences(profile, donor.address, recipient)
     if not recipient.can_persist:
         yield f"{recipient.address} would restart without its persisted settings"
@@ -209,7 +212,8 @@ def clone(
 
 def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
     """Return why a restarted recipient is not just a clone of the backup, or ''. Raises ServerError."""
-    position, name = read_position(recipient), recipient.address
+    position = read_position(recipient)
+    name = recipient.address
     if not has_reached(position, backup.at_least):
         return f"{name} has restarted without the data of backup {backup.id}. See its error log"
     if not has_reached(with_abandoned(backup.at_most, log), position) or anonymous_binlog(recipient):

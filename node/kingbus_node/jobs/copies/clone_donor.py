@@ -46,7 +46,8 @@ class CloneDonor:
         self.logged_in = False
         self.finished = False  # the whole backup was checked and sent
         self.sent = 0  # of `Backup.bytes`
-        self._store, self._backup = store, backup
+        self._store = store
+        self._backup = backup
         self._offer = [clone.packet(clone.without_resuming(one)) for one in read_donor(store, backup).offer]
         self._tls = _one_time_tls()
         self._failure: Exception | None = None
@@ -108,7 +109,8 @@ class CloneDonor:
 
     def _log_in(self, channel: ClientChannel) -> None:
         channel.set_deadline(_LOGIN_TIMEOUT)
-        offered, plugin = capabilities.offered(mariadb=False, tls=True), auth.Plugin.CACHING_SHA2
+        offered = capabilities.offered(mariadb=False, tls=True)
+        plugin = auth.Plugin.CACHING_SHA2
         scramble = auth.make_scramble(os.urandom(SCRAMBLE_LENGTH))
         channel.send_packet(ServerGreeting("8.0.0-kingbus", 1, scramble, offered, plugin, False, _UTF8MB4).encode())
         if not isinstance(parse_handshake(channel.recv_packet(_MAX_COMMAND), offered), TlsRequest):
@@ -135,7 +137,8 @@ class CloneDonor:
     def _converse(self, channel: ClientChannel) -> None:
         command = b""
         while command != bytes([Command.EXIT]):
-            command, end = channel.recv_packet(_MAX_COMMAND, new_command=True), bytes([Answer.COMPLETE])
+            command = channel.recv_packet(_MAX_COMMAND, new_command=True)
+            end = bytes([Answer.COMPLETE])
             try:
                 self._answer(channel, command)
             except (DisconnectedError, PeerTimeoutError):
@@ -175,7 +178,8 @@ class CloneDonor:
 
 def _one_time_tls() -> ssl.SSLContext:
     """Return a context with a new certificate, whose key stays on no disk."""
-    identity, context = issue_ca("Kingbus clone"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    identity = issue_ca("Kingbus clone")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with secret_file("pem", to_pem(identity.certificate)) as chain, secret_file("pem", key_to_pem(identity.key)) as key:
         context.load_cert_chain(chain.path, key.path)
     return context

@@ -158,7 +158,8 @@ class ClusterView:
         """Return the settings with which a copy can follow the source. It has the GTIDs `position`, and starts `at`."""
         if at is None:
             return {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
-        mode, source = self.state.metadata.gtid_mode, stored_variables(self.state.metadata)
+        mode = self.state.metadata.gtid_mode
+        source = stored_variables(self.state.metadata)
         if mode == GTIDS_ON:  # its next transactions may still be from before the change
             mode = "ON_PERMISSIVE"
         elif mode == "OFF" and not has_reached(position, self.executed):

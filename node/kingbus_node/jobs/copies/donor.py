@@ -34,7 +34,8 @@ def check_donor(
     """Return the donor's GTIDs, and its position if those will not do. Raises OperationError unless it has exactly a
     part of the cluster's history.
     """
-    name, earlier = donor.address, cluster.state
+    name = donor.address
+    earlier = cluster.state
     if donor.dialect.flavor is not cluster.flavor:
         raise OperationError(
             f"{name} runs {donor.dialect.flavor}, but the source runs {cluster.flavor}. Name another server with "
@@ -115,7 +116,8 @@ class StreamedDump:
         self, donor: DbaSession, cluster: ClusterView, options: FillOptions, *, by_position: bool = False
     ) -> None:
         """Check the server and the account. Raises OperationError and ServerError."""
-        self._donor, self._cluster = donor, cluster
+        self._donor = donor
+        self._cluster = cluster
         self._dump = Dump(
             donor.login,
             donor.address,
@@ -133,7 +135,8 @@ class StreamedDump:
         )
 
     def _chunks(self) -> Iterator[bytes]:
-        donor, earlier = self._donor, self._cluster.state
+        donor = self._donor
+        earlier = self._cluster.state
         with self._dump as dump:
             anchor = None if dump.position is None else read_anchor(donor.login, donor.address, dump.position, earlier)
             yield from dump.chunks(_CHUNK)

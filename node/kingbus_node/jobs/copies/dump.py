@@ -112,7 +112,8 @@ class Dump:
         `connections`: how many read rows at once; 0 for the default.
         """
         self._connections = connections or DEFAULT_CONNECTIONS
-        self._by_position, self._max_blocking_time = by_position, max_blocking_time
+        self._by_position = by_position
+        self._max_blocking_time = max_blocking_time
         self._lock_wait = max(1, int(min(_LOCK_WAIT, max_blocking_time)))
         self._write_locks = self._write_locks_may_help = False  # see `BusyTables`
         self.position: FilePosition | None = None
@@ -143,7 +144,8 @@ class Dump:
     def __enter__(self) -> Self:
         obstacle = self._open_with_most_connections()
         if obstacle is _Obstacle.BUSY and self._write_locks_may_help:
-            self._write_locks, self.warnings = True, []
+            self._write_locks = True
+            self.warnings = []
             obstacle = self._open_with_most_connections()
             self.warnings.append(
                 f"The writes on {self._address} paused only with LOCK TABLES ... WRITE, which can give an application "
@@ -159,7 +161,8 @@ class Dump:
             try:
                 if (obstacle := self._open(count)) is not _Obstacle.BUSY or count == 1:
                     return obstacle
-                count, why = 1, "its commits did not pause for long enough"
+                count = 1
+                why = "its commits did not pause for long enough"
             except Disconnected as error:
                 if error.code not in _TOO_MANY or count == 1:
                     raise
@@ -358,7 +361,8 @@ class Dump:
                 f"DDL on {self._address}, in connection {sessions[0]}, kept the dump from starting. Try again when it "
                 "has ended (see SHOW PROCESSLIST)"
             )
-        tables, obstacle = BusyTables(connection, self._connect, write_locks=self._write_locks), None
+        tables = BusyTables(connection, self._connect, write_locks=self._write_locks)
+        obstacle = None
         for count, seconds in _ROUNDS:
             # No lock ends a prepared transaction, so the applications are not held up for one.
             with tables.hold(0 if obstacle is _Obstacle.XA else count):
@@ -412,7 +416,9 @@ def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
         rest = memoryview(piece)
         while len(rest) >= room:
             yield b"".join([*held, rest[:room]])
-            held, rest, room = [], rest[room:], size
+            held = []
+            rest = rest[room:]
+            room = size
         if rest:
             held.append(rest)
             room -= len(rest)

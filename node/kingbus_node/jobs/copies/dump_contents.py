@@ -25,7 +25,8 @@ class DumpContents:
         the dump's functions raise.
         """
         stored = DumpOutline.decode(dump.outline())
-        self._dump, self._outline = dump, stored or DumpOutline()
+        self._dump = dump
+        self._outline = stored or DumpOutline()
         self._can_skip = stored is not None and dump.parts is not None
         if stored is None:
             for _ in self._outline.collect(dump.chunks()):
@@ -77,7 +78,8 @@ class DumpContents:
         yield OutlineEntry(SESSION, start=end, end=self._dump.size)
 
     def _assemble(self, entries: Callable[[], Iterable[OutlineEntry]]) -> SqlDump:
-        ranges, size = [], 0
+        ranges = []
+        size = 0
         for entry in entries():
             size += len(entry.sql) + entry.end - entry.start
             if entry.end > entry.start:
@@ -93,7 +95,8 @@ class DumpContents:
     def _chunks(self, entries: Iterable[OutlineEntry], ranges: Sequence[range]) -> Iterator[bytes]:
         dump = self._dump
         parts = _with_offsets(dump.chunks()) if dump.parts is None else dump.parts(ranges)
-        offset, data = 0, b""
+        offset = 0
+        data = b""
         for entry in entries:
             if entry.sql:
                 yield entry.sql.encode("latin-1")
@@ -112,13 +115,15 @@ class DumpContents:
 
 def _leave_out(tables: Collection[ObjectName], chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a dump without the statements that create and fill some tables."""
-    kept, read = list[bytes](), 0
+    kept = list[bytes]()
+    read = 0
     for kind, text, database, table in read_pieces(chunks):
         if kind is PieceKind.UPKEEP or ObjectName.of_table(database, table) not in tables:
             kept.append(text)
         if (read := read + len(text)) >= _CHUNK:
             yield b"".join(kept)
-            kept, read = [], 0
+            kept = []
+            read = 0
     yield b"".join(kept)
 
 

@@ -37,7 +37,8 @@ def _spoils(parser: ChangeParser, names: ObjectNames, finished: Container[TableN
         return is_unknown or names.may_have(kind, name.database or "", name.table or "")
 
     tables = [change.table for change in parser.changes() if is_dumped("table", change.table)]
-    verb, kind = parser.verb, parser.kind
+    verb = parser.verb
+    kind = parser.kind
     if verb in _REBUILD:
         return any(table not in finished for table in tables)
     if verb not in DEFINING or parser.temporary or kind in _NOT_DEFINITIONS:

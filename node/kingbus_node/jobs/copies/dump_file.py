@@ -50,10 +50,14 @@ class DumpFile:
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
         """Read the whole file, calling `tick` often. Raises OperationError unless it is complete and has its GTIDs."""
-        head, tail, size = b"", b"", 0
+        head = b""
+        tail = b""
+        size = 0
         seen: set[bytes] = set()
         for chunk in _read(path):
-            head, tail, size = head or chunk, tail[-_CHUNK:] + chunk, size + len(chunk)
+            head = head or chunk
+            tail = tail[-_CHUNK:] + chunk
+            size = size + len(chunk)
             recent = tail[-len(chunk) - 100 :]
             seen.update(mark for mark in {_USES_MYSQL, _ROUTINES, _EVENTS} - seen if mark in recent)
             tick()

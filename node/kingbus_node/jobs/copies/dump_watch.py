@@ -94,7 +94,8 @@ class DumpWatch:
 
     def _find_in_tables(self, server: Queries) -> str | None:
         began = time.monotonic()
-        names, tables = read_object_names(server), read_table_states(server, self.names)
+        names = read_object_names(server)
+        tables = read_table_states(server, self.names)
         self._rest_after(began)
         for kind, database, name in sorted(names.exact ^ self.names.exact):
             # A server drops an event after its last run, and MySQL 5.7 may list a routine by the name of its last call.
@@ -134,9 +135,11 @@ class DumpWatch:
                 if not is_last:
                     return None
             else:
-                self._position, self.finished = end, finished
+                self._position = end
+                self.finished = finished
                 return None
-        self._position, self._binlog_obstacle = None, problem
+        self._position = None
+        self._binlog_obstacle = problem
         return None
 
 

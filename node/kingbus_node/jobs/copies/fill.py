@@ -67,7 +67,8 @@ class FillJournal(CommandRecord):
 
 def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
     """Write the journal, and change the settings. The event scheduler is turned off, and is not changed back."""
-    variables, wanted = session.variables(), dict(wanted)
+    variables = session.variables()
+    wanted = dict(wanted)
     changed = [*wanted, *(SET_BY_DUMPS if record.phase is Phase.LOADING else ())]
     record.settings = {name: variables[name] for name in changed if name in variables} | record.settings
     # The journal must not have a new server_id before the server does: that would look like a restart.
@@ -87,7 +88,8 @@ def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) 
 
 def change_back(session: DbaSession, originals: Settings, save: str | Sequence[str], *last: str) -> None:
     """Restore the settings, in one batch with `save`, which updates or deletes the journal, and with `last`."""
-    variables, originals = session.variables(), dict(originals)
+    variables = session.variables()
+    originals = dict(originals)
     after: Settings = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
     saving = [save] if isinstance(save, str) else save
     session.run(*set_statements(variables, originals), *saving, *set_statements(variables, after), *last)
@@ -244,7 +246,8 @@ def _load(
     """Replace the server's data, except the `kept` tables, with the dump's. Replace its accounts too if it has `own`
     parts, except for those.
     """
-    report, histograms = FillReport(Proof.LOADED, dump.name), Histograms()
+    report = FillReport(Proof.LOADED, dump.name)
+    histograms = Histograms()
 
     def tick(sent: int) -> None:
         session.observer.progress("Loading", sent, dump.size)

@@ -52,13 +52,15 @@ class Follower(ABC):
     """The wait for one channel. Subclasses know the other end of it."""
 
     def __init__(self, session: DbaSession, channel: ReplicaChannel) -> None:
-        self._session, self._channel = session, channel
+        self._session = session
+        self._channel = channel
 
     def wait(self, goal: Position, *, receiver_ends: bool = False, connected: bool = False) -> None:
         """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
         that. With `connected`, also wait until the channel is working. Raises OperationError and ServerError.
         """
-        changed, seen = time.monotonic(), None
+        changed = time.monotonic()
+        seen = None
         for _ in polling(math.inf, lambda waited: min(_FIRST_POLL + waited / 2, _POLL_INTERVAL), self._session.tick):
             status, position = self._observe(goal)
             if has_reached(position, goal) and (not connected or (status is not None and status.is_working)):
@@ -68,7 +70,8 @@ class Follower(ABC):
             if not status.receiving and (not receiver_ends or status.receiver_error[0]):
                 raise self._failure(status, position)
             if (status.received, position) != seen or self._is_sender_waiting():
-                changed, seen = time.monotonic(), (status.received, position)
+                changed = time.monotonic()
+                seen = (status.received, position)
             idle = time.monotonic() - changed
             if status.receiving and not status.connected:
                 self._check_connecting(status, idle)

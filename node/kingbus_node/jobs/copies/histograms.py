@@ -31,7 +31,8 @@ class Histograms:
 
     def read(self, sql: bytes) -> None:
         """Note the histograms in a dump's next bytes. Whole INSERTs may be left out."""
-        text, end = self._rest + sql, 0
+        text = self._rest + sql
+        end = 0
         for line in _LINE.finditer(text):
             self._database, end = line["database"] or self._database, line.end()
             if line["table"] and self._database:
@@ -43,7 +44,8 @@ class Histograms:
         """Build them on the server that has loaded the dump. Its accounts must not be in effect yet, because read_only
         is off meanwhile. Raises ServerError and OperationError.
         """
-        before, restore = read_position(session), "SET GLOBAL read_only = ON"
+        before = read_position(session)
+        restore = "SET GLOBAL read_only = ON"
         for done, statement in enumerate(self._statements):
             session.observer.progress("Building histograms", done, len(self._statements), "columns")
             try:

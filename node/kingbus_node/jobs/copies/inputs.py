@@ -22,7 +22,8 @@ from kingbus_node.util.suggestions import shell_words
 
 def find_account(files: ClusterFiles, user: str | None, password_file: Path | None, ca: str) -> ReplicationAccount:
     """Return the account that the options name, with the password from the cluster's files unless they give one."""
-    user, users = user or REPLICAS_USER, files.config.serve.users_file
+    user = user or REPLICAS_USER
+    users = files.config.serve.users_file
     if password_file is not None:
         return read_account(user, password_file, ca)
     if (password := plaintext_password(users, user)) is None:
@@ -49,7 +50,8 @@ def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions
 def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveSettings:
     if options.config is not None:
         return load_archive_config(options.config).archive
-    url, own = context.client.archive().url, context.cluster.archive_config()
+    url = context.client.archive().url
+    own = context.cluster.archive_config()
     is_directory = url is not None and url.startswith("file://")
     # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
     if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):

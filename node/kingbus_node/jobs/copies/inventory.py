@@ -68,7 +68,8 @@ class LoadRecorder:
     """Keeps the inventory during the load of a dump. Create it once the server has been emptied."""
 
     def __init__(self, session: DbaSession) -> None:
-        self._session, self._databases = session, set(list_databases(session))
+        self._session = session
+        self._databases = set(list_databases(session))
         self._is_understood = True
         record_databases(session)
 

@@ -61,7 +61,8 @@ def load_dump(
     `connections`: how many may insert rows at once; 0 for the default. With 1, the client runs all of the dump.
     `watch` gets each piece before the server does, except for most of the rows.
     """
-    locks, read = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS], 0
+    locks = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS]
+    read = 0
 
     def check() -> None:
         tick(read)

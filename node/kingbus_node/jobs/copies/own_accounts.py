@@ -56,10 +56,12 @@ def read_own_accounts(server: Queries, administrators: Collection[str], *, has_c
     if not has_table(server, f"mysql.{main}"):  # a load was interrupted
         return []
     tables = [main, *(name for name in _PRIVILEGE_TABLES if has_table(server, f"mysql.{name}"))]
-    kept_before, found = kept_accounts(server), []
+    kept_before = kept_accounts(server)
+    found = []
     hosts = ", ".join(map(quote, LOCAL_HOSTS))
     for row in server.table(f"SELECT * FROM mysql.{main} WHERE Host IN ({hosts}) AND User <> ''"):
-        user, host = str(row["User"]), str(row["Host"])
+        user = str(row["User"])
+        host = str(row["Host"])
         if user in administrators or not _authenticates(row):
             continue
         if has_copy and (user, host) not in kept_before and may_reach_data(server, user, host):

@@ -36,7 +36,8 @@ class Extensions:
 
     def beyond(self, other: Extensions) -> Extensions:
         """Return those that `other` lacks. A semi-sync plugin is the same under its old and its new name."""
-        plugins, urns = set(map(new_variable, other.plugins)), {component.urn for component in other.components}
+        plugins = set(map(new_variable, other.plugins))
+        urns = {component.urn for component in other.components}
         return Extensions(
             {name: library for name, library in self.plugins.items() if new_variable(name) not in plugins},
             [component for component in self.components if component.urn not in urns],
@@ -70,7 +71,8 @@ def register_again(session: DbaSession, own: Extensions) -> list[str]:
         statements += _replace_rows("mysql.plugin", (f"{quote(name)}, {quote(library)}" for name, library in plugins))
     if own.components:
         # The running server knows its own by their numbers, so the copied ones get new numbers.
-        last_id, last_group = max(one.id for one in own.components), max(one.group for one in own.components)
+        last_id = max(one.id for one in own.components)
+        last_group = max(one.group for one in own.components)
         moved = (Component(one.id + last_id, one.group + last_group, one.urn) for one in added.components)
         rows = (f"{one.id}, {one.group}, {quote(one.urn)}" for one in (*own.components, *moved))
         statements += _replace_rows(_COMPONENTS, rows)

@@ -52,7 +52,8 @@ def not_empty_error(session: DbaSession, cluster: ClusterView, problem: str) -> 
 
 def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | None) -> ExecutedSet:
     """Return the GTIDs of the server's data, or refuse the server. `given` is the value of ``--gtid-position``."""
-    name, channels = session.address, read_channels(session)
+    name = session.address
+    channels = read_channels(session)
     position = read_data_position(session) if given is None else _given_position(session, given)
     known = read_gtids(session) if given is None else position  # MariaDB's position may name only an errant GTID
     if not position or not compare(known, cluster.state).shares_history():

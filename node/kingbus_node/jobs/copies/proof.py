@@ -75,7 +75,8 @@ def compare_load(
 def _compare(
     session: DbaSession, expected: Fingerprints, scope: Scope, hidden: Iterable[Kind], kept: Iterable[str]
 ) -> Comparison:
-    kinds, accounts = set(hidden), set(kept)
+    kinds = set(hidden)
+    accounts = set(kept)
 
     def is_compared(name: ObjectName) -> bool:
         return scope(name) and name.kind not in kinds and not (name.kind is Kind.ACCOUNT and str(name) in accounts)
@@ -133,7 +134,8 @@ def compare_with_donor(
     Put the result into `report`, and save that. If the two cannot be compared, as when the donor does not replicate,
     mark the clone as not compared. Raises OperationError, such as CopyDiffersError, and ServerError.
     """
-    clone, donor = Endpoint(session.login, session.address), Address.parse(report.origin)
+    clone = Endpoint(session.login, session.address)
+    donor = Address.parse(report.origin)
     against = None if donor == source else Endpoint(login, donor)
     try:
         verdict = compare_servers(

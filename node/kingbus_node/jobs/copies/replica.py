@@ -69,8 +69,12 @@ class NewReplica:
     """One server on its way to being a replica. Methods raise OperationError, ServerError, StoreError and OSError."""
 
     def __init__(self, context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> None:
-        self._context, self._session, self._cluster, self._options = context, session, cluster, options
-        self._observer, self._source_login = session.observer, source_login(session, options)
+        self._context = context
+        self._session = session
+        self._cluster = cluster
+        self._options = options
+        self._observer = session.observer
+        self._source_login = source_login(session, options)
         self._source_variables = stored_variables(cluster.state.metadata)
         self.lag = 0.0  # see `catch_up`
 
@@ -84,7 +88,8 @@ class NewReplica:
         """Fill a server if it is empty, and let it catch up. Return None if it already was a replica. `finish` is the
         caller's last step, which the next run repeats if this one is interrupted.
         """
-        session, cluster = self._session, self._cluster
+        session = self._session
+        cluster = self._cluster
         session.lock()
         check_account(session, cluster, account)
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
@@ -146,7 +151,8 @@ class NewReplica:
         )
 
     def _compare_clone(self) -> None:
-        session, accepts = self._session, self._options.accept_differences
+        session = self._session
+        accepts = self._options.accept_differences
         report = FillReport.read(session)
         if report.proof is Proof.DIFFERS and accepts:
             report.proof = Proof.ACCEPTED
@@ -160,7 +166,9 @@ class NewReplica:
 
     def _compare_kept_data(self) -> None:
         """Compare a physical copy with the source. Each run does, since the user may have repaired a difference."""
-        session, source, accepts = self._session, self._cluster.source, self._options.accept_differences
+        session = self._session
+        source = self._cluster.source
+        accepts = self._options.accept_differences
         report = FillReport(Proof.CLONED, str(source))
         try:
             compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
@@ -202,10 +210,12 @@ class NewReplica:
         if plan.dump is None:
             channel = ReplicaChannel(session, default=True)
             channel.stop()
-            at, problem = resume_position(session, channel, plan.record), "has not stopped at one position"
+            at = resume_position(session, channel, plan.record)
+            problem = "has not stopped at one position"
         else:
             is_written = session.after_changes(lambda: anonymous_binlog(session))
-            at, problem = None if is_written else _copy_position(plan), "was written to by a client"
+            at = None if is_written else _copy_position(plan)
+            problem = "was written to by a client"
         if at is None:
             raise OperationError(
                 f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
@@ -225,7 +235,9 @@ class NewReplica:
 
     def _prepare(self, plan: ReplicaPlan) -> None:
         """Stop all that writes to the server, and give it the settings that it keeps."""
-        session, variables, record = self._session, self._session.variables(), plan.record
+        session = self._session
+        variables = self._session.variables()
+        record = plan.record
         self._observer.step(f"Prepare {session.address}")
         if variables["read_only"] == "OFF" and not session.can_persist:
             self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
@@ -244,7 +256,8 @@ class NewReplica:
 
     def _keep_data(self, plan: ReplicaPlan) -> None:
         """Give a physical copy its position, and deal with the settings that have come with its files."""
-        session, dialect = self._session, self._session.dialect
+        session = self._session
+        dialect = self._session.dialect
         self._observer.step(f"Keep the data of {session.address}, which is at {plan.position}")
         if dialect.has_separate_position:
             session.run(f"SET GLOBAL {dialect.position_variable} = '{plan.position}'")
@@ -257,7 +270,9 @@ class NewReplica:
 
     def _clone(self, plan: ReplicaPlan, stack: contextlib.ExitStack) -> ReplicaPlan:
         """Clone the donor or the backup. Return the plan for what is left, which has a dump if the clone has failed."""
-        session, donor, record = self._session, plan.clones, plan.record
+        session = self._session
+        donor = plan.clones
+        record = plan.record
         assert donor is not None
         if isinstance(donor, StoredClone):
             self._observer.step(f"Clone backup {donor.name}. It replaces the accounts, and restarts {session.address}")
@@ -293,7 +308,8 @@ class NewReplica:
                 "that the address means the same server on its host",
                 Reason.LOAD,
             )
-        record.phase, record.settings = Phase.LOADED, {}
+        record.phase = Phase.LOADED
+        record.settings = {}
         return replace(plan, own_parts=own)
 
     def _plan_dump_instead(
@@ -312,7 +328,9 @@ class NewReplica:
 
     def _load(self, plan: ReplicaPlan) -> None:
         """Load the plan's dump, if it has one, and turn the copy into a replica's."""
-        session, record, dump = self._session, plan.record, plan.dump
+        session = self._session
+        record = plan.record
+        dump = plan.dump
         stop_writes(session)
         try:
             wanted = {} if dump is None else loading_settings(session.variables(), self._source_variables)

@@ -86,7 +86,8 @@ def plan_replica(
     """Return the plan. Its donor or backup can be used until `stack` is closed. `is_early`: the server may yet be
     emptied, and get another server_id. Raises OperationError, ServerError and StoreError.
     """
-    variables, record = session.variables(), _read_record(session, command)
+    variables = session.variables()
+    record = _read_record(session, command)
     is_new = record is None and command is Command.ADD and not is_early
     keeps_data = (is_new if record is None else record.keeps_data) and not is_empty(session)
     _check_server(session, variables, cluster, command, is_new=is_new and not keeps_data)
@@ -298,13 +299,15 @@ def _readable_backup(
 def _choose_backup(
     catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions, command: Command
 ) -> tuple[SqlDump | StoredClone, Backup]:
-    state, login = cluster.state, None if options.method == "dump" else source_login(session, options)
+    state = cluster.state
+    login = None if options.method == "dump" else source_login(session, options)
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
     def find_start(item: ListedBackup, backup: Backup) -> Backup:
         if item.state not in _FROM_THIS_LOG:
             raise unusable(item)
-        problem, anchor = "", backup.anchor
+        problem = ""
+        anchor = backup.anchor
         is_same_history = backup.archive in archives and backup.history == state.metadata.reset_file
         if not is_same_history or backup.at_most.flavor is not cluster.flavor:
             problem = "is from another cluster, or from before this one's log was reset"

@@ -41,7 +41,8 @@ def refuse_zone_statements(
     apply it. `is_applied` gets its GTID, or ''.
     """
     for event in walk_events(events, STATEMENT_EVENTS):
-        statement, transaction = Statement.read(event.reader), event.transaction
+        statement = Statement.read(event.reader)
+        transaction = event.transaction
         if uses_system_zone(statement) and is_applied(transaction.gtid):
             raise OperationError(
                 f"{_describe_zones(session, source)}. {transaction.gtid or 'A transaction'} has used that zone to "
@@ -96,6 +97,7 @@ def _events_after(
 
 
 def _describe_zones(session: DbaSession, source: SourceVariables) -> str:
-    ours, theirs = session.variables()["system_time_zone"], source.global_values.get("system_time_zone")
+    ours = session.variables()["system_time_zone"]
+    theirs = source.global_values.get("system_time_zone")
     offset = offset_name(source.utc_offset)
     return f"{session.address} has the system time zone {ours}, and the source {theirs} ({offset})"

@@ -23,7 +23,8 @@ def tool_output(process: subprocess.Popen[bytes], size: int) -> Iterator[Iterato
     has failed. It must lead a process group, all of which is killed if it still runs after the block.
     """
     assert process.stdout is not None
-    pipe, pause = process.stdout, 0.0
+    pipe = process.stdout
+    pause = 0.0
     with contextlib.suppress(OSError, AttributeError):  # only Linux can resize a pipe
         fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
         pause = _PAUSE

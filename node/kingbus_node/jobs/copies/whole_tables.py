@@ -34,7 +34,8 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
         session.keep_alive()
 
     def start(name: ObjectName) -> Callable[[], None]:
-        stored, findings = expected.objects[name], Findings(expected.dialect, snapshot.dialect)
+        stored = expected.objects[name]
+        findings = Findings(expected.dialect, snapshot.dialect)
         try:
             table = catalog.open(name)
         except QueryError:  # a crash can leave a table unreadable

@@ -54,7 +54,8 @@ def export_transactions(context: JobContext, request: ExportRequest) -> ExportRe
 
     Raises InvalidGtidsError, OperationError and AdminError.
     """
-    status, target = context.client.status(), request.target
+    status = context.client.status()
+    target = request.target
     gtids = _missing_gtids(status.source) if request.gtids is None else request.gtids
     wanted = _checked(gtids, status.gtid)
     if not isinstance(target, Path):
@@ -80,7 +81,8 @@ def _missing_gtids(source: Source) -> str:
 
 def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
     """Write the binlog file to `out`, and return the number of its transactions."""
-    binlogs, count = ApiBinlogs(client), 0
+    binlogs = ApiBinlogs(client)
+    count = 0
     out.write(BINLOG_MAGIC)
     for file in client.binlogs_from(gtids=str(wanted)):
         if not str(wanted):
@@ -122,13 +124,17 @@ def _not_found(wanted: WantedGtids) -> OperationError:
 
 def _copy(chunks: Iterable[bytes | EventBlock], wanted: WantedGtids, out: BinaryIO) -> int:
     """Copy the wanted transactions of one file, and return their number. A node serves only whole transactions."""
-    count, description, has_checksum, is_copying = 0, b"", False, False
+    count = 0
+    description = b""
+    has_checksum = False
+    is_copying = False
     for event in single_events(chunks):
         if isinstance(event, LargeEvent):
             out.writelines(event.reader.chunks(event.size) if is_copying else ())
             continue
         if event[4] == EventType.FORMAT_DESCRIPTION:
-            description, has_checksum = event, format_checksum(event) is ChecksumAlgorithm.CRC32
+            description = event
+            has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
         elif event[4] in BETWEEN_TRANSACTIONS:
             is_copying = False
         elif event[4] in GTID_EVENTS:

@@ -41,7 +41,8 @@ class EarlierDefinitions:
     def withheld_before(self, file_id: int, position: int) -> Withheld:
         """Return what was withheld before the transaction at a position, as far as the retained files show."""
         assert self._allowed is not None
-        end, start = (file_id, position), (self._first_file(file_id, position), FIRST_POSITION)
+        end = (file_id, position)
+        start = (self._first_file(file_id, position), FIRST_POSITION)
         withheld = Withheld(self._allowed)
         if self._known is not None and start <= self._known[0] <= end:
             start, withheld = self._known
@@ -54,7 +55,8 @@ class EarlierDefinitions:
         return withheld
 
     def _first_file(self, file_id: int, position: int) -> int:
-        oldest, searched = self._reader.oldest_file(), position
+        oldest = self._reader.oldest_file()
+        searched = position
         with suppress(PurgedError):
             while oldest is not None and file_id > oldest.id and searched < _MAX_SEARCH:
                 searched += self._reader.file(file_id - 1).end_pos

@@ -180,7 +180,10 @@ def _send(block: LiveBlock, next_index: int, live_dumps: Iterable[LiveDump]) -> 
     """Send a block to each of the given dumps, and return those that have to leave the loop."""
     dropped: list[LiveDump] = []
     encoded: dict[StreamFormat, Packets | None] = {}
-    start_pos, end_pos, timestamp, index = block.start_pos, block.end_pos, block.timestamp, next_index - 1
+    start_pos = block.start_pos
+    end_pos = block.end_pos
+    timestamp = block.timestamp
+    index = next_index - 1
     slow_to_compress = block.size > _MAX_COMPRESSED_BLOCK
     now = time.monotonic()
     for live_dump in live_dumps:

@@ -80,10 +80,12 @@ class LiveBlock:
         self._checksum = checksum
         offsets: Sequence[int]
         if len(entries) == 1:
-            data, offsets = last.payload, last.packets
+            data = last.payload
+            offsets = last.packets
         else:
             data = b"".join([entry.payload for entry in entries])
-            offsets, base = [], 0
+            offsets = []
+            base = 0
             for entry in entries:
                 offsets += [base + offset for offset in entry.packets]
                 base += len(entry.payload)
@@ -111,7 +113,9 @@ class LiveBlock:
         There are none if they are large, depend on earlier transactions, or stop a dump.
         """
         events: list[bytes] = []
-        position, room, has_longer_event = self.start_pos, MAX_BYTES, False
+        position = self.start_pos
+        room = MAX_BYTES
+        has_longer_event = False
         for transaction in self._transactions:
             try:
                 plan = rewriter.plan(transaction.copy, position, self._checksum, limit=room)
@@ -120,7 +124,8 @@ class LiveBlock:
                 events += map(head_of, rewriter.events(plan))
             except (UnfilterableError, BinlogError):
                 return [], False
-            position, room = plan.end, room - plan.size
+            position = plan.end
+            room = room - plan.size
             has_longer_event |= plan.has_longer_event
         return events, has_longer_event
 
@@ -168,7 +173,8 @@ def _packets(
     """Encode packets as the log stores them, which start at `starts` and hold events of `types`."""
     if not semi_sync and not omit_annotations:
         return Packets(bytearray(stored), starts)
-    data, offsets = bytearray(), []
+    data = bytearray()
+    offsets = []
     for event_type, start, end in zip(types, starts, [*starts[1:], len(stored)], strict=True):
         if omit_annotations and event_type == EventType.ANNOTATE_ROWS:
             continue

@@ -254,7 +254,8 @@ class MariadbFilter:
 
     def _reach_until(self, groups: _Groups, until: Position) -> list[_PendingList]:
         """Skip the groups after the UNTIL position. Return the final GTID_LIST once all domains have reached it."""
-        view, gtids = groups.view, groups.gtids
+        view = groups.view
+        gtids = groups.gtids
         for row in np.flatnonzero(view.types == EventType.GTID_LIST).tolist():
             self._passed = parse_gtid_list(view.event(row), self._artificial.checksum)
         wanted = np.zeros(len(gtids), np.bool_)

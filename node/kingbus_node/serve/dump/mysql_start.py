@@ -66,7 +66,8 @@ _BLOCK = 65536
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: ArtificialEvents) -> Start:
     """Return where a MySQL GTID dump starts, and its filter. Raises `MySQLError` or `MaybeLateError`."""
-    replica_gtids, metadata = decode_set(request.gtid_set), reader.metadata()
+    replica_gtids = decode_set(request.gtid_set)
+    metadata = reader.metadata()
     if metadata.gtid_mode != GTIDS_ON:
         raise gtid_mode_not_on(metadata.gtid_mode)
     if request.file:
@@ -102,7 +103,8 @@ def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
 
 def writer_uuids(state: LogState) -> set[str]:
     """Return the server_uuids of the source and all earlier writers; in a restore, of later writers too."""
-    metadata, executed = state.metadata, state.executed
+    metadata = state.metadata
+    executed = state.executed
     found = executed.writers() if isinstance(executed, GtidSet) else set()
     return found.union(metadata.writers, filter(None, [metadata.source.server_uuid]))
 

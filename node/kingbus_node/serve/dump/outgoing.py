@@ -69,7 +69,8 @@ class Outgoing:
     def add_events(self, events: Sequence[bytes], *, request_ack: bool) -> None:
         """Queue one or more events that each fit in a packet. For `request_ack`, see `add_stored`."""
         packed, offsets = as_packets(events)
-        data, packets = bytearray(packed), np.array(offsets, np.int64)
+        data = bytearray(packed)
+        packets = np.array(offsets, np.int64)
         whole = Selection(memoryview(data), np.frombuffer(data, np.uint8), packets, packets, [0], [len(data)])
         self.add_stored(whole, request_ack=request_ack)
 
@@ -78,7 +79,8 @@ class Outgoing:
         an error packet for part of the event.
         """
         payload = Reader(chain([self._before_event], chunks))
-        left, length = len(self._before_event) + size, MAX_PACKET
+        left = len(self._before_event) + size
+        length = MAX_PACKET
         try:
             while length == MAX_PACKET:  # a full packet is always followed by another, even an empty one
                 length = min(left, MAX_PACKET)
@@ -110,7 +112,8 @@ class Outgoing:
         """
         del request_ack  # for semi-synchronous replication
         self.renumber(parts.data, parts.packets)
-        starts, ends = parts.starts, parts.ends
+        starts = parts.starts
+        ends = parts.ends
         ranges = map(parts.view.__getitem__, map(slice, starts, ends))
         if len(starts) >= _JOIN_MIN_PARTS and ends[-1] - starts[0] <= len(starts) * _JOIN_MAX_SPAN:
             self._pending.append(b"".join(ranges))

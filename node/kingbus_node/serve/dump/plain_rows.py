@@ -38,7 +38,8 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
 
     It moves STMT_END_F in the block's buffer.
     """
-    types, options = view.types[first:stop], rewriter.options
+    types = view.types[first:stop]
+    options = rewriter.options
     if options.uncompress and _COMPRESSED[types].any():
         return None
     if rewriter.allowed is None:
@@ -51,7 +52,8 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
         return None
     bounds = np.append(view.starts, len(view.data))
     trailer = CHECKSUM_LENGTH if checksum else 0
-    starts, ends = bounds[first:stop] + EVENT_AT, bounds[first + 1 : stop + 1] - trailer
+    starts = bounds[first:stop] + EVENT_AT
+    ends = bounds[first + 1 : stop + 1] - trailer
     if not options.may_grow and not gather(view.block.data, starts, _END_POSITION)["end"].all():  # it has to be set
         return None
     queries = np.flatnonzero(types == EventType.QUERY)

@@ -63,7 +63,8 @@ class PreparedXa:
 
     def _entries_before(self, index: int) -> Iterator[np.void]:
         """Yield the entries that begin transactions, from `index` backwards."""
-        oldest, searched = self._reader.oldest_file(), 0
+        oldest = self._reader.oldest_file()
+        searched = 0
         while oldest is not None and index >= oldest.start_index and searched < _MAX_SEARCH:
             first = max(oldest.start_index, index + 1 - _BATCH)
             for record in np.concatenate(list(self._reader.records(first, index)))[::-1]:
@@ -74,12 +75,14 @@ class PreparedXa:
 
     def _starts(self, xid: bytes, record: np.void) -> Iterator[tuple[int, int, bool]]:
         """Yield file, position and use of checksums for each transaction that begins in an entry and starts `xid`."""
-        at, end = int(record["start_pos"]), int(record["end_pos"])
+        at = int(record["start_pos"])
+        end = int(record["end_pos"])
         gtid: bytes | None = None
         for event in events_from(self._reader, int(record["index"])):
             head = head_of(event)
             if gtid is not None:
-                checksum, first = has_valid_crc(gtid), event
+                checksum = has_valid_crc(gtid)
+                first = event
                 if head[4] == EventType.TRANSACTION_PAYLOAD:
                     first = next(payload_events(event, at, checksum), (at, event))[1]
                 control = control_statement(first, checksum)

@@ -19,7 +19,8 @@ def choose_rewriter(dump: Dump, flavor: Flavor, metadata: Metadata, *, is_cluste
 
     `is_cluster`: the client is another Kingbus cluster.
     """
-    info, mariadb = dump.info, flavor is Flavor.MARIADB
+    info = dump.info
+    mariadb = flavor is Flavor.MARIADB
     if info.tables is None and not info.uncompress_events:
         return None
     if is_cluster:

@@ -103,7 +103,8 @@ class Rewriting:
         begins[:1] |= not in_transaction
         rows = np.append(np.flatnonzero(begins), len(view))
         whole = max(0, len(rows) - 1 - view.ends_in_transaction)
-        first, stop = int(rows[0]), int(rows[whole])
+        first = int(rows[0])
+        stop = int(rows[whole])
         try:
             plain = plain_rows(view, first, stop, self.rewriter, self._artificial.checksum)
         except BinlogError:  # `send` names the transaction
@@ -115,14 +116,16 @@ class Rewriting:
             kept[first:stop] = plan.keep[first:stop] & plain
             sizes = np.diff(view.starts, append=len(view.data))[first:stop]
             self._dump.saved_bytes += int(sizes[plan.keep[first:stop] & ~plain].sum())
-        plan.keep, plan.carried = kept, False
+        plan.keep = kept
+        plan.carried = False
 
     def send(self, view: BlockView, first: int, stop: int) -> None:
         """Send the rewritten transactions that begin in rows `first` to `stop`. They follow the stored ones."""
         spans = [span for span in self._spans if first <= span[0] < stop]
         if not spans:
             return
-        data, file_id = view.block.data, view.block.file_id
+        data = view.block.data
+        file_id = view.block.file_id
         bounds = [*view.starts.tolist(), len(data)]
         position = previous_end = -1
         for row, end in spans:
@@ -134,12 +137,14 @@ class Rewriting:
                 source = [bytes(data[at + EVENT_AT : to]) for at, to in pairwise(bounds[row : end + 1])].copy
             else:
                 source = partial(self._read_transaction, file_id, position)
-            position, previous_end = self._send_transaction(source, file_id, position), end
+            position = self._send_transaction(source, file_id, position)
+            previous_end = end
         self._queue_batch()
 
     def _read_transaction(self, file_id: int, start: int) -> Iterator[Event]:
         """Read a transaction with a cursor of its own. The dump has changed the time zone only in its own block."""
-        events, zone = transaction_at(self._reader, file_id, start, self._on_block), self._system_zone
+        events = transaction_at(self._reader, file_id, start, self._on_block)
+        zone = self._system_zone
         if zone is None:
             return events
         return (with_system_zone(event, zone) if isinstance(event, bytes) else event for event in events)
@@ -191,7 +196,8 @@ class Rewriting:
         if self._batch:
             request_ack = ends_transaction and self._batch[-1][4] in ENDS_TRANSACTION
             self._out.add_events(self._batch, request_ack=request_ack)
-            self._batch, self._batch_bytes = [], 0
+            self._batch = []
+            self._batch_bytes = 0
 
     def _on_block(self) -> None:
         """Keep the connection alive while a large transaction is judged. Later, an event may be half sent."""

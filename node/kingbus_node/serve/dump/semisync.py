@@ -101,7 +101,8 @@ class SemiSyncOutgoing(Outgoing):
     def _begin_split(self, parts: Selection, start: int, end: int) -> None:
         """Add the first part of an event that needs several packets once it has the prefix."""
         size = int.from_bytes(parts.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
-        self._event_left, self._packet_left = _STATUS + len(PREFIX) + size, 0
+        self._event_left = _STATUS + len(PREFIX) + size
+        self._packet_left = 0
         self._add_payload(memoryview(self._before_event))
         self._add_split(parts, start, end, skip=_PREFIX_AT)
 

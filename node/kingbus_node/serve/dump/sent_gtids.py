@@ -30,7 +30,8 @@ class ReportedState:
         try:
             yield
         finally:
-            self.pinned, self.previous = None, state
+            self.pinned = None
+            self.previous = state
 
     def executed_text(self, state: LogState) -> str:
         """Return the executed GTIDs of `state` as text, cached for the other dumps. `state` must not change."""

@@ -185,7 +185,8 @@ class _Stream:
         registry: Registry,
         may_end: Callable[[int], bool] | None,
     ) -> None:
-        request, info = dump.request, dump.info
+        request = dump.request
+        info = dump.info
         flavor = reader.state().flavor
         if flavor is None:
             raise shutting_down()
@@ -304,14 +305,16 @@ class _Stream:
 
     def _send_initial_rotate(self) -> None:
         """Send a ROTATE before a retryable error, so that the replica does not give up: see `replica_ahead`."""
-        request, current = self._dump.request, self._reader.current_file()
+        request = self._dump.request
+        current = self._reader.current_file()
         self._artificial.file = request.file or ("" if current is None else current.name)
         if self._artificial.file:
             self._out.add_event(self._artificial.rotate(request.position))
             self._flush()
 
     def _resolve_start(self) -> Start:
-        request, info = self._dump.request, self._dump.info
+        request = self._dump.request
+        info = self._dump.info
         if self._reader.current_file() is None:
             raise MaybeLateError(shutting_down())
         is_cluster = info.text_variable(CLUSTERS) is not None
@@ -562,7 +565,9 @@ class _Stream:
         """Join the shared send loop and sleep until this thread is needed again. Return False if it cannot join."""
         if not self._may_go_live():
             return False
-        dump, filter_, live = self._dump, self._filter, self._registry.live
+        dump = self._dump
+        filter_ = self._filter
+        live = self._registry.live
         rewriter = None if self._rewriting is None else self._rewriting.rewriter
         live_dump = LiveDump(
             dump,
@@ -658,7 +663,8 @@ class _Stream:
             self._rewriting.narrow(view, plan, in_transaction=continues)
         if plan is not None:
             return self._apply_plan(plan, view)
-        packets, start = view.packets, 0
+        packets = view.packets
+        start = 0
         if block.starts_file:  # the first packet is sent already
             packets = packets[1:]
             start = int(packets[0]) if len(packets) else len(block.data)
@@ -785,7 +791,8 @@ class _Stream:
         if self._flavor is Flavor.MARIADB:
             self._at.before -= self._last_size
         dump = self._dump
-        dump.index, dump.position = index, position
+        dump.index = index
+        dump.position = position
         if timestamp:
             dump.timestamp = timestamp
 

@@ -117,9 +117,11 @@ class Positions:
 
     def _await_log(self, is_far_enough: Callable[[CurrentFile], bool]) -> tuple[LogState, CurrentFile]:
         """Return the log's state and last file once that is far enough, or after a moment. Raises under rule 1."""
-        route, deadline = self._upstream.route, time.monotonic() + _CATCH_UP_SECONDS
+        route = self._upstream.route
+        deadline = time.monotonic() + _CATCH_UP_SECONDS
         while True:
-            state, late = self._reader.state(), time.monotonic() >= deadline
+            state = self._reader.state()
+            late = time.monotonic() >= deadline
             if follows_route(state, route) and state.file is not None and (late or is_far_enough(state.file)):
                 return state, state.file
             if late:

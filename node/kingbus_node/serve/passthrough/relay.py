@@ -227,7 +227,8 @@ class PassThrough:
 
     def handle(self, payload: bytes) -> bool:
         """Answer a command and return True, or return False if the caller must execute it on the node."""
-        command, upstream = payload[0], self._upstream
+        command = payload[0]
+        upstream = self._upstream
         if upstream is None:
             if command in _SOURCE_COMMANDS or (command == Command.PING and not self._denied):
                 raise self._offline_error()

@@ -124,7 +124,8 @@ class RelayConnection(Queries):
         response = ResponseScanner(command, deprecate_eof=bool(self._login.flags & Capability.DEPRECATE_EOF))
         self.busy = True
         self._link.send(b"".join(frame(command, 0)[0]))
-        view, buffered = memoryview(self._buffer), 0
+        view = memoryview(self._buffer)
+        buffered = 0
         renumberer = Renumberer() if self._compressed else None
         while not response.done:
             on_wait()

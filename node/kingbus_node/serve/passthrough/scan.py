@@ -105,7 +105,8 @@ def _sets_syntax(lowered: bytes) -> bool:
 
 def concerns_node(command: bytes, syntax: Syntax) -> bool:
     """Return whether `command` may have a statement or a value that is the node's. If not, it needs no parsing."""
-    skip, at = _skip_pattern(syntax), 0
+    skip = _skip_pattern(syntax)
+    at = 0
     while skipped := skip.match(command, at):
         at = skipped.end()
     return at < len(command)

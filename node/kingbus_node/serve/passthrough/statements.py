@@ -249,13 +249,15 @@ def _edits(
     """Yield (start, end, new text) edits that substitute the node's values, with aliases that keep the column names."""
     replaced = []
     for first, last in _node_expressions(tokens):
-        start, end = tokens[first].start, tokens[last].end
+        start = tokens[first].start
+        end = tokens[last].end
         if (value := evaluate(text[start:end])) is not None:
             replaced.append(first)
             yield start, end, f"({value})"
     for number, (first, last) in _select_items(tokens) if replaced else ():
         if any(first <= at <= last for at in replaced) and not _has_alias(tokens[first : last + 1]):
-            start, end = tokens[first].start, tokens[last].end
+            start = tokens[first].start
+            end = tokens[last].end
             if number == 0 or end - start <= _MAX_DERIVED_NAME:
                 yield end, end, f" AS '{_label(text[start:end], plain[start:end], grammar)}'"
 

@@ -87,7 +87,8 @@ class Grammar:
 
 @functools.cache
 def _token_pattern(escapes: bool, ansi_quotes: bool) -> re.Pattern[str]:
-    single, double = quoted_pattern("'", escapes=escapes), quoted_pattern('"', escapes=escapes and not ansi_quotes)
+    single = quoted_pattern("'", escapes=escapes)
+    double = quoted_pattern('"', escapes=escapes and not ansi_quotes)
     own = rf"""
           (?P<user>     @ (?: {single} | {double} | {NAME} | (?:{LETTER}|\.)++ ) )
         | (?P<comment>  /\*(?:M?!)? )  # executable, or never closed

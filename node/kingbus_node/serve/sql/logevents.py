@@ -108,8 +108,10 @@ def read_events(
 
 def _event(view: BlockView, row: int, file: str, checksum: bool, rewriter: Rewriter | None) -> LogEvent:
     event = view.event(row)
-    header, end = EventHeader.parse(event), view.end_position(row)
-    kind, size = header.type, header.size
+    header = EventHeader.parse(event)
+    end = view.end_position(row)
+    kind = header.type
+    size = header.size
     info = ""
     if size <= _MAX_DESCRIBED and len(event) == size and (rewriter is None or rewriter.may_show(event, checksum)):
         try:

@@ -71,7 +71,8 @@ class SessionState:
 
     def time_zone(self) -> tzinfo:
         """Return the session's time zone. Raises error 1298 if it is unknown, since PURGE … BEFORE must not guess."""
-        name, source = format_value(self.variables.read("time_zone")), self.view.source_variables
+        name = format_value(self.variables.read("time_zone"))
+        source = self.view.source_variables
         if name.upper() == "SYSTEM" and source is not None:
             return timezone(timedelta(seconds=source.utc_offset))
         zone = time_zone(name)
@@ -87,7 +88,8 @@ class SessionState:
 
     def begin_statement(self) -> None:
         """Record the start time of a new statement, and reset its count of bytes read."""
-        self.started, self._bytes_read = time.time(), 0
+        self.started = time.time()
+        self._bytes_read = 0
 
     def check_privilege(self, statement: str) -> None:
         """Raise the access-denied error unless the user may run this kind of statement, such as "PURGE"."""

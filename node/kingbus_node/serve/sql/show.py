@@ -256,7 +256,8 @@ def _incomplete_events(stored: Iterable[LogEvent], name: str) -> Iterator[LogEve
 
 def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
     """Answer SHOW GRANTS. Asking about another user fails as it does without access to the grant tables."""
-    own, mariadb = session.info.user, session.view.mariadb
+    own = session.info.user
+    mariadb = session.view.mariadb
     host = "%" if show.host is None or (mariadb and not show.host) else show.host
     if show.user is not None and mariadb and (show.user, host) != (own, "%"):
         raise error(ErrorCode.DBACCESS_DENIED, f"Access denied for user '{own}'@'%' to database 'mysql'")
@@ -312,25 +313,31 @@ def like(text: str, pattern: str, steps: Iterator[int]) -> bool:
     Backtracks only to the last ``%``, so the work is at most len(text) * len(pattern). Each step consumes one item of
     `steps`; once they are used up, the result is meaningless.
     """
-    at, pos = 0, 0
-    resume, marked = -1, 0
+    at = 0
+    pos = 0
+    resume = -1
+    marked = 0
     for _ in steps:
         if pos < len(pattern) and pattern[pos] == "%":
-            resume, marked = pos + 1, at
+            resume = pos + 1
+            marked = at
             pos += 1
             continue
         if at == len(text):
             return not pattern[pos:].strip("%")
         if pos < len(pattern):
             if pattern[pos] == "_":
-                at, pos = at + 1, pos + 1
+                at = at + 1
+                pos = pos + 1
                 continue
             escaped = pattern[pos] == "\\" and pos + 1 < len(pattern)
             if pattern[pos + escaped] == text[at]:
-                at, pos = at + 1, pos + 1 + escaped
+                at = at + 1
+                pos = pos + 1 + escaped
                 continue
         if resume < 0:
             return False
         marked += 1
-        at, pos = marked, resume
+        at = marked
+        pos = resume
     return False

@@ -513,10 +513,12 @@ class _Parser:
         assignments: list[Assignment] = []
         while not assignments or self._take_operator(","):
             if self._expect("ISOLATION", "READ") == "READ":
-                name, value = "read_only", "ON" if self._expect("ONLY", "WRITE") == "ONLY" else "OFF"
+                name = "read_only"
+                value = "ON" if self._expect("ONLY", "WRITE") == "ONLY" else "OFF"
             else:
                 self._expect("LEVEL")
-                name, value = "isolation", self._expect("SERIALIZABLE", "REPEATABLE", "READ")
+                name = "isolation"
+                value = self._expect("SERIALIZABLE", "REPEATABLE", "READ")
                 if value != "SERIALIZABLE":
                     value += "-" + self._expect(*(("COMMITTED", "UNCOMMITTED") if value == "READ" else ("READ",)))
             assignments.append(Assignment(SystemVariable("SESSION", f"{prefix}_{name}"), Literal(value.encode())))
@@ -571,7 +573,8 @@ class _Parser:
             interval = sign * self._interval()
             self._expect_operator(")")
         else:
-            when, interval = self._expression(), 0.0
+            when = self._expression()
+            interval = 0.0
         while self._token.is_operator("+", "-"):
             sign = -1 if self._next().value == "-" else 1
             interval += sign * self._interval()
@@ -671,7 +674,8 @@ class _Parser:
     def _show_events(self) -> Statement:
         file = self._string() if self._take("IN") else None
         position = self._integer() if self._take("FROM") else 4
-        offset, count = 0, None
+        offset = 0
+        count = None
         if self._take("LIMIT"):
             count = self._integer()
             if self._take_operator(","):

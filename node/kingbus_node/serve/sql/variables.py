@@ -141,7 +141,8 @@ class SystemVariables:
 
     def prepare(self, changes: Changes, variable: Variable, value: VariableValue) -> None:
         """Check an assignment and add it to `changes`."""
-        name, current = variable.name, variable.read(self._view)
+        name = variable.name
+        current = variable.read(self._view)
         new = _convert(variable, value, current)
         if variable.scope is Scope.SESSION and name not in _SETTABLE_SESSION_ONLY and new != current:
             # After 1193, and only then, a MariaDB replica goes on and filters the marked events itself.
@@ -194,7 +195,8 @@ class SystemVariables:
 
     def _store(self, assigned: dict[str, VariableValue]) -> None:
         self._assigned = assigned
-        read, write = assigned.get("net_read_timeout"), assigned.get("net_write_timeout")
+        read = assigned.get("net_read_timeout")
+        write = assigned.get("net_write_timeout")
         self._info.read_timeout = read if isinstance(read, int) else None
         self._info.write_timeout = write if isinstance(write, int) else None
 

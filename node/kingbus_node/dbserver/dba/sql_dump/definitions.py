@@ -32,10 +32,13 @@ class ExactDefinitions:
     """Gives tables their exact CREATE TABLE. Methods raise ServerError."""
 
     def __init__(self, session: DumpSession, connect: Callable[[], DumpSession], warn: Callable[[str], None]) -> None:
-        self._session, self._connect, self._warn = session, connect, warn
+        self._session = session
+        self._connect = connect
+        self._warn = warn
 
     def statement(self, table: Table) -> str:
-        text, clauses = table.definition.text, {clause.column.name: clause for clause in table.definition.clauses}
+        text = table.definition.text
+        clauses = {clause.column.name: clause for clause in table.definition.clauses}
         edits: list[_Edit] = []
         for column in table.columns:
             edits += self._members(table, column, clauses[column.name].data_type[2:-1:2])

@@ -50,7 +50,8 @@ def types_query(session: DumpSession, table: str, column: str) -> str:
     Listing the types takes microseconds for each value. So it is done for a document whose stored size changes by
     parsing, and for all if any of the first ones has types that neither text nor size show, as unsigned integers do.
     """
-    text, size = f"CAST({column} AS CHAR)", f"JSON_STORAGE_SIZE({column})"
+    text = f"CAST({column} AS CHAR)"
+    size = f"JSON_STORAGE_SIZE({column})"
     if not session.dialect.has_json_table:
         parsed = f"CAST({text} AS JSON)"
         changes = f"{column} <> {parsed} OR CAST(CAST({parsed} AS CHAR) AS BINARY) <> CAST({text} AS BINARY)"
@@ -141,7 +142,8 @@ def _in_order_of_types(root: _Node) -> Iterator[_Node]:
 
 
 def _spell(node: _Node) -> bytes:
-    kind, text = node.kind, node.text.encode()
+    kind = node.kind
+    text = node.text.encode()
     if kind == "OBJECT":
         members = zip(node.keys, node.children, strict=True)
         return b"JSON_OBJECT(%b)" % b",".join(b"%b,%b" % (quote_bytes(k.encode()), _spell(v)) for k, v in members)

@@ -45,7 +45,8 @@ def literal(column: TableColumn, dialect: Dialect, value: str = "", *, keep_lati
     Its result needs `finish`. It is NULL, rather than the word, if it would exceed max_allowed_packet. MySQL's JSON is
     not handled here: see `json_values`. With `keep_latin1`, such text also needs `from_latin1`.
     """
-    value, kind = value or column.quoted_name, column.type
+    value = value or column.quoted_name
+    kind = column.type
     if kind in _NUMBERS:
         spelled = f"CONCAT({value})"
     elif kind in _BY_NUMBER:

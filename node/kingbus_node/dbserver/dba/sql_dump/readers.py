@@ -95,7 +95,8 @@ class _Pipe:
     """Passes the items of an iterator, and its error, from one thread to another. It holds about `limit` bytes."""
 
     def __init__(self, limit: int, closed: threading.Event) -> None:
-        self._limit, self._closed = limit, closed
+        self._limit = limit
+        self._closed = closed
         self._changed = threading.Condition()
         self._items: deque[tuple[bytes | _Pipe | Exception | None, int]] = deque()  # with their sizes; None is the end
         self._size = 0

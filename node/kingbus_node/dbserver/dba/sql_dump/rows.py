@@ -41,7 +41,8 @@ class RowWriter:
     """
 
     def __init__(self, session: DumpSession, table: Table) -> None:
-        self._session, self._table = session, table
+        self._session = session
+        self._table = table
         self.count = self.unmatched = 0
         columns = [column for column in table.columns if not column.formula]
         self._has_history = table.definition.is_versioned and session.dialect.can_load_history
@@ -76,7 +77,8 @@ class RowWriter:
         return part
 
     def _move_to(self, session: DumpSession, key_condition: str) -> None:
-        self._session, self._batch = session, []
+        self._session = session
+        self._batch = []
         if key_condition:
             self._from = f"FROM {self._table.full_name} FORCE INDEX (PRIMARY) WHERE {key_condition}"
 
@@ -127,7 +129,9 @@ class RowWriter:
             if error.code != _UNKNOWN_TIME_ZONE:
                 raise
             return
-        result, place, before = self._select(condition), 0, self.count
+        result = self._select(condition)
+        place = 0
+        before = self.count
         while result.next_row():
             if place < len(is_written) and not is_written[place] and result.read_value() == b"1":
                 if self.count == before:
@@ -209,7 +213,8 @@ class RowWriter:
     def _flush(self) -> Iterator[bytes]:
         if self._batch:
             values = _BETWEEN_ROWS.join(self._batch)
-            self._batch, self._batch_bytes = [], 0
+            self._batch = []
+            self._batch_bytes = 0
             yield from (self._insert, values, b");\n")
 
 

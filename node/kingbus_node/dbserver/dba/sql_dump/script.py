@@ -73,7 +73,10 @@ class DumpScript:
         existed at the snapshot. `split` takes a table and its `RowWriter.row_length`, and yields the conditions for
         `RowWriter.part`.
         """
-        self._session, self._managed, self._names, self._split = session, managed, names, split
+        self._session = session
+        self._managed = managed
+        self._names = names
+        self._split = split
         self._counting = threading.Lock()
         self.row_counts: dict[tuple[str, str], int] = {}
         self.warnings: list[str] = []
@@ -128,7 +131,9 @@ class DumpScript:
         """Return whether the dump is to have a provider's table, which the provider's heartbeats and the like need.
         Record one that it lacks, or that no snapshot holds still.
         """
-        record, full_name, engine = self._record(), f"{_SYSTEM}.{name}", ""
+        record = self._record()
+        full_name = f"{_SYSTEM}.{name}"
+        engine = ""
         if is_view:
             record.left_out.add(f"view {full_name}")
             return False
@@ -156,7 +161,8 @@ class DumpScript:
         return False
 
     def _head(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[str]:
-        session, dialect = self._session, self._session.dialect
+        session = self._session
+        dialect = self._session.dialect
         host = " ".join(session.value("SELECT @@hostname").split())
         yield f"-- {dialect.product} dump by Kingbus\n--\n-- Host: {host}    Database: \n-- {'-' * 54}\n"
         yield f"-- Server version\t{dialect.version_text}\n\n"
@@ -208,13 +214,17 @@ class DumpScript:
                 yield from self._rows(table, zone_condition(table, statement))
 
     def _rows(self, table: Table, condition: str) -> Iterator[bytes | Read]:
-        name, before, after = quote_name(table.name), "", ""
+        name = quote_name(table.name)
+        before = ""
+        after = ""
         engine = "sequence" if table.definition.is_sequence else table.definition.engine
         if engine in ("myisam", "aria") and table.database != _SYSTEM:
-            before, after = f"ALTER TABLE {name} DISABLE KEYS;\n", f"ALTER TABLE {name} ENABLE KEYS;\n"
+            before = f"ALTER TABLE {name} DISABLE KEYS;\n"
+            after = f"ALTER TABLE {name} ENABLE KEYS;\n"
         elif engine == "innodb":
             if self._session.dialect.loads_in_bulk:
-                before, after = "BEGIN;\n", "COMMIT;\n"
+                before = "BEGIN;\n"
+                after = "COMMIT;\n"
             if not self._updates_statistics or table.definition.option("stats_auto_recalc") == ["0"]:
                 after += f"ANALYZE TABLE {name};\n"
         self._session.held.current = table.full_name
@@ -228,7 +238,8 @@ class DumpScript:
     def _read_range(
         self, table: Table, whole: RowWriter, keys: str, condition: str, session: DumpSession
     ) -> Iterator[bytes | None]:
-        name, writer = (table.database, table.name), whole.part(session, keys)
+        name = (table.database, table.name)
+        writer = whole.part(session, keys)
         with _reading(*name):
             session.held.current = table.full_name
             yield from writer.statements(condition)

@@ -56,8 +56,10 @@ def zone_condition(table: Table, statement: str) -> str:
 
 def _is_stored_value(column: TableColumn) -> str:
     """Return the condition that a column has the formula's value, after the conversion to its type."""
-    name, formula = column.quoted_name, column.formula
-    kind, exact_type = column.type, column.declaration.partition(" ")[0].replace("timestamp", "datetime")
+    name = column.quoted_name
+    formula = column.formula
+    kind = column.type
+    exact_type = column.declaration.partition(" ")[0].replace("timestamp", "datetime")
     if kind in ("date", "time", "datetime", "timestamp", "decimal"):
         return f"{name} <=> CAST({formula} AS {exact_type})"
     if kind.endswith("int"):

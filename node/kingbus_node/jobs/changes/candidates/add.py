@@ -111,9 +111,13 @@ class _Addition:
     """One run of the job. Methods raise OperationError, ServerError, AdminError, ConfigError and OSError."""
 
     def __init__(self, context: JobContext, request: AddCandidateRequest, deployment: Deployment) -> None:
-        self._context, self._client, self._observer = context, context.client, context.observer
-        self._request, self._server = request, request.server
-        self._deployment, self._files = deployment, deployment.files
+        self._context = context
+        self._client = context.client
+        self._observer = context.observer
+        self._request = request
+        self._server = request.server
+        self._deployment = deployment
+        self._files = deployment.files
         self._logins = read_logins(context, request.fill)
 
     def run(self) -> AddCandidateResult:
@@ -122,7 +126,8 @@ class _Addition:
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
-        needs_fill, keeps_data = contents is not _Contents.DATA, contents is _Contents.PHYSICAL_COPY
+        needs_fill = contents is not _Contents.DATA
+        keeps_data = contents is _Contents.PHYSICAL_COPY
         fill: FillOptions | None = None
         with self._replacing() if contents is _Contents.UNWANTED else contextlib.nullcontext() as replacement:
             if keeps_data:
@@ -307,14 +312,17 @@ class _Addition:
         return backup_or_source(self._context, self._server, self._request.fill, self._check_fill)
 
     def _check_fill(self, fill: FillOptions) -> None:
-        account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
+        account = self._find_account()
+        cluster = read_cluster(self._client, fill.nodes)
         if self._context.delegate(CandidateFill(fill, account, self._logins, only_checks=True)):
             return
         with self._session(Job.FILL, Observer(dry_run=True)) as session:
             NewReplica(self._context, session, cluster, fill).check(account)
 
     def _fill(self, fill: FillOptions, *, keeps_data: bool) -> None:
-        account, cluster, observer = self._find_account(), read_cluster(self._client, fill.nodes), self._observer
+        account = self._find_account()
+        cluster = read_cluster(self._client, fill.nodes)
+        observer = self._observer
         if self._context.delegate(CandidateFill(fill, account, self._logins, keeps_data=keeps_data)):
             return
         with self._session(Job.FILL, observer) as session:
@@ -332,7 +340,8 @@ class _Addition:
 
     def _rejoin(self) -> RejoinOutcome | None:
         """Point the server at the cluster, unless it reads from there already, or would lose errant transactions."""
-        options, cluster = self._request, read_cluster(self._client)
+        options = self._request
+        cluster = read_cluster(self._client)
         with self._session(Job.INSPECT, self._observer) as session:
             is_replica = replicates_from(session, cluster) and all(one.by_gtid for one in read_channels(session))
             if is_replica or cluster.errant_gtids(session, read_position(session)):

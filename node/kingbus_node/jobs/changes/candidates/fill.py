@@ -42,7 +42,9 @@ class FillRequest:
 
 def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaResult:
     """Fill an empty server, or continue an interrupted fill. Raises what `NewReplica` does, and AdminError."""
-    server, account, login = request.server, request.account, _verifying_login(request)
+    server = request.server
+    account = request.account
+    login = _verifying_login(request)
     primary = context.client.primary()
     if not primary.open or primary.promotion is not None:
         raise OperationError(f"the source {primary.server} takes no writes, so it is not copied now", Reason.BUSY)
@@ -60,7 +62,8 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
 
 
 def _verifying_login(request: FillRequest) -> Login:
-    settings, files = request.settings.for_listed_servers(), request.login
+    settings = request.settings.for_listed_servers()
+    files = request.login
     if request.server not in settings.servers:
         raise OperationError(
             f"{request.server} is not listed in source.failover. Only the candidates and read replicas listed there "
@@ -80,7 +83,8 @@ def _verifying_login(request: FillRequest) -> Login:
 
 def _refuse_data(session: DbaSession) -> None:
     """Raise OperationError unless the server is empty, or has only what an interrupted fill has put there."""
-    name, command = session.address, unfinished_command(session)
+    name = session.address
+    command = unfinished_command(session)
     if command is Command.ADD and not is_being_attached(session):
         return
     if command is not None:

@@ -38,12 +38,15 @@ class Replacement:
 
     def __init__(self, session: DbaSession, cluster: ClusterView) -> None:
         """Refuse a server that must not be emptied."""
-        self._session, self._cluster, self._name = session, cluster, session.address
+        self._session = session
+        self._cluster = cluster
+        self._name = session.address
         self._check()
         self._listed = self._describe()
 
     def _check(self) -> None:
-        session, cluster = self._session, self._cluster
+        session = self._session
+        cluster = self._cluster
         cluster.refresh()
         if cluster.state.metadata.promotion is not None or cluster.client.status().source.state != "connected":
             raise OperationError(

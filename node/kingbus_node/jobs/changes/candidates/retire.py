@@ -48,8 +48,11 @@ def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> Re
 
 
 def _retire(context: JobContext, server: Address, deployment: Deployment) -> RetireCandidateResult:
-    client, observer, files = context.client, context.observer, deployment.files
-    settings, login = files.config.source, context.login
+    client = context.client
+    observer = context.observer
+    files = deployment.files
+    settings = files.config.source
+    login = context.login
     is_on = settings.failover.mode != "off"
     if not is_on and server not in settings.failover.candidates:  # `failover off` leaves a server that is away listed
         raise OperationError(
@@ -61,7 +64,8 @@ def _retire(context: JobContext, server: Address, deployment: Deployment) -> Ret
     users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
     with contextlib.ExitStack() as stack:
         session = _log_in(server, login, observer, must_answer=polled is not None and polled.door is not None)
-        cluster, is_alias = read_running_cluster(client), False
+        cluster = read_running_cluster(client)
+        is_alias = False
         if session is not None:
             stack.callback(session.close)
             if read_identity(session).name == cluster.view.source_identity.name:

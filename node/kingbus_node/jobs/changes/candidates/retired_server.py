@@ -44,9 +44,12 @@ def is_replica(session: DbaSession, cluster: ClusterView) -> bool:
 
 def close(session: DbaSession, cluster: ClusterView, accounts: Collection[str]) -> None:
     """Keep writes away from a server that the leader is about to stop watching. `accounts`: those of the nodes."""
-    observer, name, metadata = session.observer, session.address, cluster.state.metadata
+    observer = session.observer
+    name = session.address
+    metadata = cluster.state.metadata
     identity = ClusterIdentity(session.id, frozenset(accounts), metadata.cluster_uuid, cluster.reader_id)
-    server, access = managed_server(session, identity), read_access(session)
+    server = managed_server(session, identity)
+    access = read_access(session)
     if is_replica(session, cluster):
         if not access.is_read_only:
             observer.step(f"Make {name} read-only")
@@ -63,7 +66,8 @@ def close(session: DbaSession, cluster: ClusterView, accounts: Collection[str]) 
 
 def release_replica(session: DbaSession) -> None:
     """Let a replica admit its readers after a restart, when no leader will unfence it. It stays read-only."""
-    observer, name = session.observer, session.address
+    observer = session.observer
+    name = session.address
     if not session.dialect.has_offline_mode:
         observer.note(
             f"To admit readers after a restart, {name} needs init_connect in my.cnf without the SIGNAL. Keep "

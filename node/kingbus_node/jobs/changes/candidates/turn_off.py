@@ -56,13 +56,18 @@ def turn_failover_off(context: JobContext) -> TurnOffResult:
 
 class _TurningOff:
     def __init__(self, context: JobContext, deployment: Deployment, stack: contextlib.ExitStack) -> None:
-        self._context, self._client, self._observer = context, context.client, context.observer
-        self._deployment, self._files, self._stack = deployment, deployment.files, stack
+        self._context = context
+        self._client = context.client
+        self._observer = context.observer
+        self._deployment = deployment
+        self._files = deployment.files
+        self._stack = stack
         self._cluster = read_cluster(self._client)
         self._source = self._cluster.source
 
     def run(self) -> TurnOffResult:
-        settings, source = self._files.config.source, self._source
+        settings = self._files.config.source
+        source = self._source
         failover = settings.failover
         is_on = failover.mode != "off" or self._cluster.has_failover
         self._check_cluster()
@@ -131,7 +136,8 @@ class _TurningOff:
 
     def _reach(self, servers: Sequence[Address]) -> tuple[Mapping[Address, DbaSession], Mapping[Address, str]]:
         """Return the sessions, except with other names of the source, and why the remaining servers have none."""
-        sessions, away = {}, {}
+        sessions = {}
+        away = {}
         for server in servers:
             try:
                 with naming(server):
@@ -176,7 +182,8 @@ class _TurningOff:
             yield f"{session.address} takes no writes: see docs/tasks/take-writes-without-the-cluster.md."
 
     def _restore_other(self, session: DbaSession) -> Iterator[str]:
-        name, cluster = session.address, self._cluster
+        name = session.address
+        cluster = self._cluster
         was_source = cluster.was_source(read_identity(session))
         has_diverged = was_source and cluster.errant_gtids(session, read_position(session))
         if has_diverged or not retired_server.is_replica(session, cluster):

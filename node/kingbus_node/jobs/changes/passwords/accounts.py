@@ -128,7 +128,8 @@ class AccountChange:
         *,
         is_logged: bool,
     ) -> None:
-        session, source = server.session, self.servers[0]
+        session = server.session
+        source = self.servers[0]
 
         def due() -> list[Credentials]:
             return list(filter(is_due, self._accounts(server)))
@@ -153,7 +154,8 @@ class AccountChange:
         session.after_changes(lambda: self._log_in(server))
 
     def _run(self, server: ServerPlan, statements: Sequence[str], *, is_direct: bool, is_new: bool) -> None:
-        session, is_strict = server.session, insists_on_text(server.variables)
+        session = server.session
+        is_strict = insists_on_text(server.variables)
         statements = allowing_hashes(server.variables, statements)
         if is_strict and is_new:
             # The server would log the text, and cannot check a hash. So it checks the text on an account of its own.
@@ -196,7 +198,8 @@ class AccountChange:
 
         A server that has missed an earlier change has neither, but under the same names as the source.
         """
-        found, source = read_credentials(server.session, self.user), self.servers[0]
+        found = read_credentials(server.session, self.user)
+        source = self.servers[0]
         own = [one for one in found if one.method_for(self.old) or one.method_for(self.new)]
         if own or server is source:
             return own

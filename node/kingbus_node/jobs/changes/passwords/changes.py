@@ -46,7 +46,8 @@ class RotatedSecret:
 def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence[RotatedSecret]:
     """Change the secrets, or continue with that."""
     with _changing(context, request) as (rotation, nodes):
-        files, names = nodes.files, request.names
+        files = nodes.files
+        names = request.names
         secrets = find_secrets(files)
         if _READ_TOKEN_NAMES.intersection(names) and files.find_read_token() is None:
             return [_add_read_token(context, request, nodes)]

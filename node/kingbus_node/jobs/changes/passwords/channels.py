@@ -27,7 +27,8 @@ class ClusterChannels:
 
     def __init__(self, session: DbaSession, cluster: ClusterView, users: Collection[str]) -> None:
         """Raises ServerError."""
-        self._session, self._cluster = session, cluster
+        self._session = session
+        self._cluster = cluster
         channels = [channel for channel in read_channels(session) if channel.user in users]
         name = cluster.name_for(session.dialect)
         self.found = [one for one in channels if one.source.name == name or one.address in cluster.nodes]
@@ -75,7 +76,8 @@ class ClusterChannels:
         )
 
     def _change(self, channel: ChannelStatus, password: bytes) -> None:
-        session, dialect = self._session, self._session.dialect
+        session = self._session
+        dialect = self._session.dialect
         name = channel.name if dialect.has_channel_filters or channel.name else None
         running = {
             "IO_THREAD": channel.receiving,

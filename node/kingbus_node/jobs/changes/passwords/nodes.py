@@ -37,8 +37,11 @@ class RunningNodes:
     """
 
     def __init__(self, deployment: Deployment, observer: Observer, *, force: bool) -> None:
-        self._deployment, self._observer, self._force = deployment, observer, force
-        self.files, self.old_nodes = deployment.files, deployment.old_nodes
+        self._deployment = deployment
+        self._observer = observer
+        self._force = force
+        self.files = deployment.files
+        self.old_nodes = deployment.old_nodes
         self.missed: set[str] = set()
         """The hosts that `force` has gone on without."""
 
@@ -57,15 +60,18 @@ class RunningNodes:
 
     def servers(self) -> list[Address]:
         """Return the servers that the nodes log in to, the current source first."""
-        source, settings = self._client().source(), self.files.config.source
+        source = self._client().source()
+        settings = self.files.config.source
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
         return list(dict.fromkeys((current, *(stored if settings.failover.mode == "off" else settings.servers))))
 
     def readers(self) -> KnownReaders:
-        status, attempts = self._client().status(disconnected=True), 1
+        status = self._client().status(disconnected=True)
+        attempts = 1
         while status.silent and not self._force and attempts < _STATUS_ATTEMPTS:
-            status, attempts = self._client().status(disconnected=True), attempts + 1
+            status = self._client().status(disconnected=True)
+            attempts = attempts + 1
         # A reader can have several connections.
         readers = {(one.id, one.user, one.connected, one.old_password): one for one in status.replicas}
         return KnownReaders(list(readers.values()), status.silent)

@@ -44,7 +44,8 @@ class RotationProgress:
     """The changes that have begun. Methods raise OperationError and OSError. A dry run stores nothing."""
 
     def __init__(self, files: ClusterFiles, *, dry_run: bool) -> None:
-        self._files, self._dry_run = files, dry_run
+        self._files = files
+        self._dry_run = dry_run
         record = files.recall(RECORD)
         try:
             stored = {} if record is None else json.loads(record)

@@ -75,7 +75,10 @@ class Rotation:
     """One run of a command. Methods raise OperationError, ConfigError, OSError, and what `nodes` raises."""
 
     def __init__(self, context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> None:
-        self._context, self._observer, self._request, self._nodes = context, context.observer, request, nodes
+        self._context = context
+        self._observer = context.observer
+        self._request = request
+        self._nodes = nodes
         self.progress = RotationProgress(nodes.files, dry_run=context.dry_run)
 
     def rotate(self, wanted: Sequence[Secret], given: bytes | None) -> dict[Secret, Sequence[Replica]]:
@@ -224,7 +227,8 @@ class Rotation:
 
     def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> Sequence[Replica] | None:
         """Return None if the old secret can be discarded. Of a user without known readers, too little is known."""
-        users, policy = change.secret.names(OwnerKind.USER), self._request.old
+        users = change.secret.names(OwnerKind.USER)
+        policy = self._request.old
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
             return None
         readers, silent = self._other_readers(change, replicas)
@@ -309,7 +313,8 @@ class Rotation:
         """Call `action` with each user's channels on each server, and its new password. An address that a reader has
         reported is never tried, because anyone with a leaked password could then collect the DBA's.
         """
-        replicas, named = _Replicas(), self._request.replicas
+        replicas = _Replicas()
+        named = self._request.replicas
         users = {user for change in changes for user in change.secret.names(OwnerKind.USER)}
         if not users:
             return replicas

@@ -39,7 +39,8 @@ _FENCED: Final = (3032, ER.NEW_ABORTING_CONNECTION)
 
 def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
     """Return a random password that the validation plugins of servers with these variables accept."""
-    length, each = _LENGTH, 2
+    length = _LENGTH
+    each = 2
     for name, value in (item for variables in servers for item in variables.items()):
         if name.startswith(_POLICY_PREFIXES) and value.isdigit():
             if name.endswith("length"):

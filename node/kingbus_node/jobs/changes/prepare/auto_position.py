@@ -28,7 +28,8 @@ def can_switch(server: ServerPlan, cluster: ClusterView) -> bool:
 
 def switch(server: ServerPlan, cluster: ClusterView) -> None:
     """Turn auto-position on, or add to the server's work why not. Raises OperationError and ServerError."""
-    session, channel = server.session, ReplicaChannel(server.session, default=True)
+    session = server.session
+    channel = ReplicaChannel(server.session, default=True)
     session.observer.step(f"Let {server.address} replicate by GTID")
     if missing := session.after_changes(lambda: _missing_gtids(server, cluster)):
         server.todo.append(

@@ -118,7 +118,8 @@ def plan_configuration(
 
 def plan_tls(files: ClusterFiles, session: DbaSession, *, is_new: bool) -> None:
     """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
-    tls, modes = session.login.tls, get_args(TlsMode)
+    tls = session.login.tls
+    modes = get_args(TlsMode)
     # A node that only verifies the CA does not send its password for caching_sha2_password.
     needs_key = tls.mode == "verify-ca" and bool(check.public_key(session))
     mode = "required" if needs_key else tls.mode
@@ -187,7 +188,8 @@ def _account(
 
 def plan_keys(files: ClusterFiles, keys: Mapping[Address, str], observer: Observer) -> None:
     """Add the servers' public keys, if the nodes need them. A server without one has ''."""
-    settings, keys = files.config.source, {address: key for address, key in keys.items() if key}
+    settings = files.config.source
+    keys = {address: key for address, key in keys.items() if key}
     if not keys or not pins_keys(settings):
         return
     if settings.public_key_file is None:

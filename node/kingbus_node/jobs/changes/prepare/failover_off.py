@@ -63,7 +63,8 @@ def default_statements(server: Queries) -> list[str]:
 
 
 def _statements(server: ServerPlan) -> Iterator[str]:
-    variables, persisted = server.variables, read_persisted(server.session)
+    variables = server.variables
+    persisted = read_persisted(server.session)
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
     to_persist: list[str] = [name for name in _TUNED if name in server.persist]

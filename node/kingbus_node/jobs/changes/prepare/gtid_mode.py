@@ -50,7 +50,9 @@ class GtidChange:
     """
 
     def __init__(self, source: ServerPlan, others: Sequence[ServerPlan], cluster: ClusterView | None) -> None:
-        self._source, self._others, self._cluster = source, others, cluster
+        self._source = source
+        self._others = others
+        self._cluster = cluster
         self._observer = source.session.observer
         self._lacking = [server for server in (*others, source) if server.lacks_gtids]
         self._followers = [
@@ -83,7 +85,8 @@ class GtidChange:
         return not found
 
     def _find_obstacles(self) -> Iterator[str]:
-        source, cluster = self._source, self._cluster
+        source = self._source
+        cluster = self._cluster
         if source.lacks_gtids:
             yield from application_obstacles(source)
         uuid = None if cluster is None else cluster.state.metadata.cluster_uuid
@@ -100,7 +103,8 @@ class GtidChange:
 
     def run(self) -> list[str]:
         """Take the servers to gtid_mode = ON from the step at which each is. Return the work that is left."""
-        source, cluster = self._source, self._cluster
+        source = self._source
+        cluster = self._cluster
         if self._lacking:
             names = sorted((server.address for server in self._lacking), key=lambda name: name != source.address)
             self._observer.step(f"Turn GTIDs on at {', '.join(map(str, names))}")
@@ -142,7 +146,8 @@ class GtidChange:
         """Wait until the transactions without a GTID have ended, and have reached the cluster and the replicas. A
         transaction that follows them all shows that, whatever a replica's files are called.
         """
-        source, session = self._source, self._source.session
+        source = self._source
+        session = self._source.session
         if source.lacks_gtids:
             self._await_idle(source)
         if self._needs_transaction:
@@ -173,7 +178,8 @@ class GtidChange:
                 self._await_replica(server, gtids)
 
     def _await_replica(self, server: ServerPlan, gtids: ExecutedSet) -> None:
-        session, seen = server.session, None
+        session = server.session
+        seen = None
         while not self._wait(lambda: has_reached(read_position(session), gtids)):
             before, seen = seen, [channel.applied for channel in read_channels(session) if channel.applying]
             if not seen or seen == before:

@@ -46,7 +46,8 @@ def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], clus
     for server in others:
         if not (source.lacks_gtids or server.lacks_gtids) or not server.channels:
             continue
-        channel, name = server.channels[0], server.address
+        channel = server.channels[0]
+        name = server.address
         option = shell_words("--ignore-replica", server.identity.uuid)
         by_hand = f"Give it gtid_mode = ON_PERMISSIVE, and name it only by {option}"
         if len(server.channels) > 1:

@@ -36,7 +36,8 @@ def find_replicas(
     """Log in to the replicas that the user has named, and look for others of the `servers`, of which the first is the
     source. Raises OperationError and ServerError.
     """
-    source, found = servers[0], FoundReplicas()
+    source = servers[0]
+    found = FoundReplicas()
     known = {server.identity.uuid for server in servers}
     for server in map(open_server, request.replicas):
         if server.identity.uuid and server.identity.uuid not in known:  # MariaDB has none, and takes both kinds

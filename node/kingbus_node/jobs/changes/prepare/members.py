@@ -61,7 +61,8 @@ class Members:
 
     def __init__(self, source: ServerPlan, named: Sequence[Address], account: NodeAccount, cluster_id: int) -> None:
         """Find the members. `cluster_id`: the server_id with which the cluster reads. Raises ServerError."""
-        self._source, self._account = source, account
+        self._source = source
+        self._account = account
         self._login = replace(source.session.login, user=account.user, password=account.password, origin="")
         self._in_group = read_members(source.session, source.group) if source.group else ()
         self._may_list_cluster = False
@@ -182,7 +183,8 @@ class Members:
 
     def report(self, *, needs_keys: bool) -> list[str]:
         """Say what the visits have shown. Return the work that is left on the members that the user has named."""
-        observer, left = self._source.session.observer, []
+        observer = self._source.session.observer
+        left = []
         if ready := [str(member.address) for member in self._members if member.outcome is _Outcome.READY]:
             observer.note(
                 f"The account {self._account.user} works on {', '.join(ready)}. The nodes follow a promotion if "

@@ -97,7 +97,8 @@ def prepare_source(context: JobContext, request: PrepareRequest) -> PrepareResul
 
 def prepare_servers(context: JobContext, request: PrepareRequest, files: ClusterFiles, login: Login) -> PrepareResult:
     """Do the work of `prepare_source` on files that the caller has locked."""
-    failover, observer = configuration.has_failover(files, request), context.observer
+    failover = configuration.has_failover(files, request)
+    observer = context.observer
     if failover and request.members:
         raise OperationError(
             "--member is for a source that another system fails over, but this cluster uses Kingbus's own failover. "
@@ -123,7 +124,10 @@ class _Preparation:
         servers: Sequence[ServerPlan],
         open_server: Callable[[Address], ServerPlan],
     ) -> None:
-        self._request, self._files, self._servers, self._open_server = request, files, servers, open_server
+        self._request = request
+        self._files = files
+        self._servers = servers
+        self._open_server = open_server
         self._source, *self._candidates = servers
         self._observer = self._source.session.observer
         self._taken = {number for server in servers for number in check.used_server_ids(server.session)}
@@ -151,7 +155,9 @@ class _Preparation:
             self._taken |= set(cluster.view.replicas.values())
 
     def run(self) -> PrepareResult:
-        request, files, source = self._request, self._files, self._source
+        request = self._request
+        files = self._files
+        source = self._source
         is_new = not files.exists
         listed = () if is_new else files.config.source.servers
         had_failover = not is_new and files.config.source.failover.mode != "off"
@@ -174,7 +180,9 @@ class _Preparation:
         return replace(result, is_running=self._is_running)
 
     def _without_failover(self, reader: NodeAccount) -> PrepareResult:
-        request, files, source = self._request, self._files, self._source
+        request = self._request
+        files = self._files
+        source = self._source
         members = Members(source, request.members, reader, files.config.source.server_id)
         members.check_galera()
         self._plan_settings(None, ())
@@ -195,7 +203,8 @@ class _Preparation:
         return PrepareResult(files, self._servers, elsewhere=[*on_replicas, *(left or ())])
 
     def _with_failover(self, reader: NodeAccount, admin: NodeAccount) -> PrepareResult:
-        files, source = self._files, self._source
+        files = self._files
+        source = self._source
         detached = [server for server in self._candidates if not server.channels]
         empty = [server for server in detached if self._is_replaced(server) or is_empty(server.session)]
         self._plan_settings(admin, empty)
@@ -240,7 +249,8 @@ class _Preparation:
     def _refuse_unsuitable(self, *, failover: bool) -> None:
         source = self._source
         for server in self._servers:
-            dialect, problem = server.dialect, ""
+            dialect = server.dialect
+            problem = ""
             if dialect.flavor is not source.dialect.flavor:
                 problem = (
                     f"is {dialect.flavor}, and {source.address} is {source.dialect.flavor}: they cannot replace each "
@@ -278,7 +288,8 @@ class _Preparation:
 
     def _plan_gtids(self) -> GtidChange | None:
         """Return the change that turns GTIDs on where they are off, or None if the DBA has to act first."""
-        source, cluster = self._source, self._cluster
+        source = self._source
+        cluster = self._cluster
         if not source.dialect.has_gtid_mode:
             return GtidChange(source, (), None)
         found = find_replicas(self._servers, self._request, cluster, self._open_server)
@@ -294,7 +305,8 @@ class _Preparation:
         return gtids if gtids.plan(found.obstacles) else None
 
     def _plan_semi_sync(self, reader: NodeAccount, admin: NodeAccount | None, *, is_new: bool) -> None:
-        source, user = self._source, None if is_new else reader.user
+        source = self._source
+        user = None if is_new else reader.user
         if admin is not None:
             if not source.is_managed(admin.user):
                 foreign_semi_sync.refuse_takeover(source, self._candidates, user)
@@ -341,7 +353,8 @@ class _Preparation:
 
     def _plan_settings(self, admin: NodeAccount | None, empty: Sequence[ServerPlan]) -> None:
         config = self._files.config
-        clashing, uuids = {config.source.server_id, config.serve.server_id}, set()
+        clashing = {config.source.server_id, config.serve.server_id}
+        uuids = set()
         for server in self._servers:
             with naming(server.address):
                 server.plan_settings(None if admin is None else admin.user)

@@ -20,5 +20,7 @@ class RunningCluster:
 
 def read_running_cluster(client: AdminClient) -> RunningCluster:
     """Raise OperationError or AdminError if the cluster cannot be asked."""
-    view, serving, status = read_cluster(client), client.serving(), client.status(disconnected=True)
+    view = read_cluster(client)
+    serving = client.serving()
+    status = client.status(disconnected=True)
     return RunningCluster(view, status.replicas, status.silent, serving.knows_rejoin)

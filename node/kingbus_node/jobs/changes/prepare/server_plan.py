@@ -39,7 +39,9 @@ class ServerPlan:
     """
 
     def __init__(self, session: DbaSession) -> None:
-        self.session, self.address, self.dialect = session, session.address, session.dialect
+        self.session = session
+        self.address = session.address
+        self.dialect = session.dialect
         self.variables = read_variables(session)
         self.identity = ServerIdentity.of(self.variables)
         self.access = Access.of(self.dialect, self.variables)

@@ -45,7 +45,8 @@ def open_servers(
     some servers. Raises OperationError.
     """
     with contextlib.ExitStack() as stack:
-        servers, mark = [], f"{_LOCK}_{secrets.token_hex(8)}"
+        servers = []
+        mark = f"{_LOCK}_{secrets.token_hex(8)}"
         for address in addresses:
             with naming(address):
                 with first_login():

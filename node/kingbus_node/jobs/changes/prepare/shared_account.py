@@ -38,7 +38,9 @@ class SharedAccount:
     """
 
     def __init__(self, source: ServerPlan, account: NodeAccount, members: Members) -> None:
-        self._source, self._session, self._account = source, source.session, account
+        self._source = source
+        self._session = source.session
+        self._account = account
         self._statements: Sequence[str] = ()
         self._for_retention: Sequence[str] = ()
         self.is_logged = False
@@ -49,7 +51,8 @@ class SharedAccount:
             self._plan_logged(members)
 
     def _plan_local(self, obstacle: str) -> None:
-        source, user = self._source, self._account.user
+        source = self._source
+        user = self._account.user
         if not (statements := plan_accounts(source, [self._account], failover=False).get(user)):
             return
         if not self._log.may_skip_binlog:
@@ -65,7 +68,9 @@ class SharedAccount:
         )
 
     def _plan_logged(self, members: Members) -> None:
-        source, session, account = self._source, self._session, self._account
+        source = self._source
+        session = self._session
+        account = self._account
         host, grants = find_account(session, account)
         name = f"{quote(account.user)}@{quote(host or '%')}"
         wanted = list(node_privileges(source.dialect, account, failover=False))
@@ -95,7 +100,8 @@ class SharedAccount:
 
     def _plan_unshared(self, missing: Sequence[str], members: Members) -> None:
         """Log nothing: a GRANT alone would create the account without a password on a replica that lacks it."""
-        source, user = self._source, self._account.user
+        source = self._source
+        user = self._account.user
         problem = f"{source.address} is too old to send the existing account {user} to its replicas"
         remedy = "run this again with a new name after --user"
         if missing and not self._log.may_skip_binlog:
@@ -121,7 +127,8 @@ class SharedAccount:
     def create(self) -> None:
         if not self._statements:
             return
-        session, user = self._session, self._account.user
+        session = self._session
+        user = self._account.user
         session.observer.step(f"Set up the account {user} on {session.address}")
         if not self.is_logged:
             run_while_read_only(session, *self._statements)

@@ -78,15 +78,20 @@ class _UsersChange:
     """One job's work on a running cluster. Methods raise OperationError, AdminError, ConfigError and OSError."""
 
     def __init__(self, context: JobContext, deployment: Deployment) -> None:
-        self._context, self._client, self._observer = context, context.client, context.observer
-        self._deployment, self._files = deployment, deployment.files
+        self._context = context
+        self._client = context.client
+        self._observer = context.observer
+        self._deployment = deployment
+        self._files = deployment.files
         self._users = ClusterUsers(self._files)
         if obstacle := self._files.obstacle(self._users.list_file):
             raise OperationError(f"cannot change the users: {obstacle}")
         self._status = self._client.status(disconnected=True)
 
     def add(self, request: AddUserRequest) -> Place:
-        name, options, users = request.name, request.options, self._users
+        name = request.name
+        options = request.options
+        users = self._users
         files = request.password_file, request.account_password_file
         given, for_account = (None if file is None else read_given_password(file) for file in files)
         if options.query_as in reserved_users(self._files.config.source):
@@ -118,7 +123,9 @@ class _UsersChange:
         return self._files.place(file or users.list_file)
 
     def _check_change(self, request: AddUserRequest, password: bytes | None) -> None:
-        name, wanted, users = request.name, request.options, self._users
+        name = request.name
+        wanted = request.options
+        users = self._users
         current = UserOptions.of(users.users[name])
         if password is not None and password != users.password(name):
             raise OperationError(
@@ -148,7 +155,8 @@ class _UsersChange:
         check_logins(self._deployment.serve_addresses, name, password, options.query_as, self._observer)
 
     def remove(self, name: str, *, force: bool) -> str | None:
-        users, user = self._users, self._users.users.get(name)
+        users = self._users
+        user = self._users.users.get(name)
         # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
         begun = self._files.recall(mark := _mark("removing", name))
         # An interrupted `add` may have left an account, most likely under the user's name.
@@ -199,9 +207,11 @@ class _UsersChange:
             problem = f"{name} is in use by {', '.join(one.id for one in readers)}"
             remedy = "Stop them or give them another user (see `kingbus replicas list`)"
         elif self._may_serve_candidates(name):
-            problem, remedy = f"a failover candidate that is away may replicate as {name}", "Wait until it is back"
+            problem = f"a failover candidate that is away may replicate as {name}"
+            remedy = "Wait until it is back"
         elif silent := self._status.silent:
-            problem, remedy = f"{', '.join(silent)} did not say whether {name} is in use", "Try again"
+            problem = f"{', '.join(silent)} did not say whether {name} is in use"
+            remedy = "Try again"
         else:
             return
         raise OperationError(f"{problem}. Nothing was changed. {remedy}, or add --force", Reason.IN_USE)
@@ -218,7 +228,8 @@ class _UsersChange:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
         if self._client.stale or not (endpoint := self._status.source.endpoint):
             raise OperationError("the cluster cannot tell which server is its source. See `kingbus status`")
-        address, settings = Address.parse(endpoint, MYSQL_PORT), self._files.config.source
+        address = Address.parse(endpoint, MYSQL_PORT)
+        settings = self._files.config.source
         candidates = [one for one in settings.servers if one != address and settings.failover.mode != "off"]
         login = self._context.login
         with open_servers([address], login, self._observer, failover=False) as (source,), naming(address):

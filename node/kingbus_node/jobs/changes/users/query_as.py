@@ -24,9 +24,14 @@ class QueryAs:
     def __init__(
         self, users: ClusterUsers, name: str, account: str, source: ServerPlan, candidates: Sequence[Address]
     ) -> None:
-        self._users, self._name, self._account = users, name, account
-        self._source, self._session, self._candidates = source, source.session, candidates
-        self._file, self._recorded = users.made_file(account), users.made_password(account)
+        self._users = users
+        self._name = name
+        self._account = account
+        self._source = source
+        self._session = source.session
+        self._candidates = candidates
+        self._file = users.made_file(account)
+        self._recorded = users.made_password(account)
         self._exists = bool(account_hosts(self._session, account))
         self._planned: tuple[SourceAccount, bytes] | None = None
         self._gaps: Sequence[str] = ()
@@ -37,7 +42,8 @@ class QueryAs:
 
     def plan(self, tables: TableFilter | None, given: bytes | None) -> Entry:
         """Check everything, and return the value of `query_as`. `given` is the account's password, if it was named."""
-        users, account = self._users, self._account
+        users = self._users
+        account = self._account
         holders = users.sharing(account)
         if known := next((one for one in holders if one.user == self._name), holders[0] if holders else None):
             assert known.query_as is not None
@@ -53,7 +59,8 @@ class QueryAs:
                 )
             is_made = password == self._recorded
         else:
-            password, is_made = given or self._recorded or generate_password([self._source.variables]), True
+            password = given or self._recorded or generate_password([self._source.variables])
+            is_made = True
 
         if is_made:
             self._plan_own(password, tables)

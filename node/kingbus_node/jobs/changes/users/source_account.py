@@ -50,7 +50,9 @@ class SourceAccount:
     """
 
     def __init__(self, source: ServerPlan, account: NodeAccount, candidates: Sequence[Address]) -> None:
-        self._source, self._session, self._account = source, source.session, account
+        self._source = source
+        self._session = source.session
+        self._account = account
         self._name = f"{quote(account.user)}@'%'"
         self._log = AccountLog(source)
         self._ignore_case = source.variables["lower_case_table_names"] != "0"
@@ -80,7 +82,8 @@ class SourceAccount:
 
     def plan(self, tables: TableFilter | None) -> Sequence[str]:
         """Plan the account and its grants, and return the allowed tables that those leave out, as phrases."""
-        session, dialect = self._session, self._source.dialect
+        session = self._session
+        dialect = self._source.dialect
         exists = bool(self._hosts(session))
         refuse_anonymous_account(session, self._account)
         with self._reachable() as others:
@@ -147,7 +150,8 @@ class SourceAccount:
         return grants.plan_filtered(tables, catalog, session.dialect)
 
     def _read_catalog(self, tables: TableFilter, candidates: Sequence[Queries] = ()) -> grants.Catalog:
-        session, allowed = self._session, AllowedTables(tables, ignore_case=self._ignore_case)
+        session = self._session
+        allowed = AllowedTables(tables, ignore_case=self._ignore_case)
         databases = list_databases(session)
         wanted = grants.databases_in(tables, databases, ignore_case=self._ignore_case)
         # The tables come first, so that none among them is a view or a MERGE table that the definitions lack.

@@ -29,7 +29,9 @@ class Delivery:
     """The files of one host. Call `inspect`, then `stage` and `commit`. Methods raise MachineError and OSError."""
 
     def __init__(self, files: ClusterFiles, host: str, machine: Machine) -> None:
-        self._files, self._host, self._home = files, host, files.directory / host
+        self._files = files
+        self._host = host
+        self._home = files.directory / host
         self.machine = machine
         self.record = HostRecord.read(self._home)
         self.found = Inspection("", {}, None)
@@ -102,7 +104,8 @@ class Delivery:
 
     def commit(self) -> None:
         """Replace the host's files with the staged ones."""
-        record, difference = self.record, self.difference
+        record = self.record
+        difference = self.difference
         new = {name: [digest(name, content)] for name, content in self._contents.items()}
         # After a kill, a file there may be the old one or the new one, and a restart may be due. An `unknown` file
         # stays out of the record, or a repeat would take it for one that was changed there.

@@ -68,7 +68,8 @@ def compare(
     """Compare the files in the cluster's directory with those `found` on a host. `known`: `HostRecord.digests`."""
     difference = FileDifference()
     for name in sorted({*wanted, *known}):
-        here, there = wanted.get(name), found.get(name)
+        here = wanted.get(name)
+        there = found.get(name)
         if (here and here.digest) == (there and there.digest):
             continue
         (difference.remove if here is None else difference.send).append(name)
@@ -86,7 +87,8 @@ def appended_versions(content: bytes, known: Collection[str]) -> list[str]:
     A loop that appends to ``cluster/HOST/FILE`` and copies it leaves such a file on each host, and replacing it loses
     nothing.
     """
-    versions, so_far = list[str](), hashlib.sha256()
+    versions = list[str]()
+    so_far = hashlib.sha256()
     for part in re.split(b"(\n)", content):
         so_far.update(part)
         if versions or so_far.hexdigest() in known:

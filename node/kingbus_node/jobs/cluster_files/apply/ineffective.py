@@ -73,7 +73,8 @@ def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
 
 def _overridden_by_hosts(files: ClusterFiles) -> Iterator[str]:
     for host in files.hosts:
-        shared, own = layout.flatten(files.document("")), layout.flatten(files.document(host))
+        shared = layout.flatten(files.document(""))
+        own = layout.flatten(files.document(host))
         edited = [
             key
             for key in shared

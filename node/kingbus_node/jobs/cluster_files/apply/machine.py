@@ -97,7 +97,8 @@ class Machine:
     """A node's host, reached by SSH, or by sudo if it `is_local`. Methods raise MachineError."""
 
     def __init__(self, host: str, *, is_local: bool) -> None:
-        self._host, self._is_local = host, is_local
+        self._host = host
+        self._is_local = is_local
 
     def inspect(self, names: Sequence[str]) -> Inspection:
         """Read the state of the service, its configuration, and the SHA-256 digest of each file in `names`."""

@@ -44,7 +44,9 @@ class RollingRestart:
     """A restart of some of `nodes`. `down`: the names of the nodes that are known not to run."""
 
     def __init__(self, nodes: Sequence[DirectoryNode], down: Collection[str], observer: Observer) -> None:
-        self._nodes, self._down, self._observer = nodes, down, observer
+        self._nodes = nodes
+        self._down = down
+        self._observer = observer
         self._status: Status | None = None
         self._committed: int | None = None
 
@@ -94,7 +96,8 @@ class RollingRestart:
 
     def _wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
         """Wait until there is no obstacle, and return the last one."""
-        obstacle, self._committed = "", None
+        obstacle = ""
+        self._committed = None
         for _ in polling(seconds, _INTERVAL, self._observer.check_interrupt):
             self._observe()
             if not (obstacle := find_obstacle()):

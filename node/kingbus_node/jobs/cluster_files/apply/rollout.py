@@ -70,7 +70,9 @@ class Rollout:
     """A running cluster and its `files`. Methods raise OperationError, ConfigError, OSError and AdminError."""
 
     def __init__(self, files: ClusterFiles, observer: Observer, options: RolloutOptions) -> None:
-        self.files, self._observer, self._options = files, observer, options
+        self.files = files
+        self._observer = observer
+        self._options = options
         self.nodes: list[DirectoryNode] = []
         """The nodes that get the files."""
         self.unreached: dict[str, str] = {}
@@ -124,7 +126,8 @@ class Rollout:
         return [node.serve_address for node in self.nodes if node.status is not None]
 
     def _find_nodes(self, client: AdminClient) -> None:
-        files, options = self.files, self._options
+        files = self.files
+        options = self._options
         if not files.exists:
             raise OperationError(
                 f"{files.directory / CONFIGURATION} does not exist. Name the cluster's directory with --to, or run "
@@ -193,7 +196,8 @@ class Rollout:
         return node.host not in self.unreached and node.delivery.is_running
 
     def _inspect(self) -> None:
-        conflicts, deliveries = [], dict(self._deliveries())
+        conflicts = []
+        deliveries = dict(self._deliveries())
         self._observer.check_interrupt()
         problems = in_parallel(_inspect_one, deliveries.values())
         self._observer.check_interrupt()

@@ -249,7 +249,8 @@ def _write(path: Path, servers: Sequence[Address], nodes: Sequence[Address], *, 
     note = f"{path} lets HAProxy route applications to the source."
     if path.exists():
         if updated := update(path.read_bytes().decode(errors="surrogateescape"), servers, nodes):
-            text, note = updated, f"{path} has changed. If you use HAProxy, install that file and reload it."
+            text = updated
+            note = f"{path} has changed. If you use HAProxy, install that file and reload it."
         else:
             note = f"{path} is left as it is, because Kingbus cannot find its lists there. Compare it with {path}.new."
             path = path.with_name(f"{HAPROXY}.new")
@@ -321,7 +322,8 @@ def _words(lines: Iterable[str]) -> set[str]:
 
 def _section(lines: Sequence[str], name: str) -> list[int]:
     """Return the line numbers of the backend with this name, or of all sections of this kind, with their headers."""
-    found, is_inside = [], False
+    found = []
+    is_inside = False
     for number, line in enumerate(lines):
         if header := _SECTION.match(line):
             is_inside = name in header.groups()

@@ -44,8 +44,10 @@ kingbus archive status -o json | grep -q '"awaits_source": true' || kingbus wait
 
 def write_environment(files: ClusterFiles) -> None:
     """Write the file that points the CLI at the nodes, and keep the lines that people have added to it."""
-    top, first = files.directory.absolute(), files.hosts[0]
-    ca, common = top / first / layout.PEER / CA_CERTIFICATE, top / layout.CERTIFICATES / CA_CERTIFICATE
+    top = files.directory.absolute()
+    first = files.hosts[0]
+    ca = top / first / layout.PEER / CA_CERTIFICATE
+    common = top / layout.CERTIFICATES / CA_CERTIFICATE
     if ca.is_file() and common.is_file() and ca.read_bytes() == common.read_bytes():
         ca = common  # it outlasts the host
     variables = {
@@ -73,7 +75,9 @@ class Scripts:
     """The commands that start `hosts`, in a cluster that has the `known` hosts. Methods raise OSError."""
 
     def __init__(self, files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], shared: SharedSettings) -> None:
-        self._files, self._directory, self._hosts = files, files.directory, hosts
+        self._files = files
+        self._directory = files.directory
+        self._hosts = hosts
         self.environment = files.directory.absolute() / _ENVIRONMENT
         self.script = files.directory / (_UPDATE_SCRIPT if known else INSTALL_SCRIPT)
         self._values = {

@@ -53,9 +53,14 @@ class ClientProcess:
     ) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._input, self._output = process, process.stdin, process.stdout
-        self._error_file, self._failure, self._tick = errors, failure, tick
-        self.line, self.delimiter = 1, b";"
+        self._process = process
+        self._input = process.stdin
+        self._output = process.stdout
+        self._error_file = errors
+        self._failure = failure
+        self._tick = tick
+        self.line = 1
+        self.delimiter = b";"
         self._own_lines = 0  # sent besides the dump's, less those that were skipped
         self._has_answered = False
         self._printed = self._complaint = b""  # the ends of its output and of its messages
@@ -95,7 +100,9 @@ class ClientProcess:
                 self._write(b"\n")
                 nudges += 1
         self._read_errors()
-        self._printed, self._question_line, self._has_answered = b"", None, True
+        self._printed = b""
+        self._question_line = None
+        self._has_answered = True
         self._own_lines += text.count(b"\n") + nudges
         return parts[1].decode().split("\t")[1:-1]
 
@@ -128,7 +135,8 @@ class ClientProcess:
         text = re.sub(r" near '.*", "", error.text)  # that part of the statement may have a password's hash
         if error.code in NO_TABLESPACE:
             text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
-        code, place = f" {error.code}" if error.code else "", f" at line {line}" if line > 0 else ""
+        code = f" {error.code}" if error.code else ""
+        place = f" at line {line}" if line > 0 else ""
         return self.failure(f"ERROR{code}{place}: {text}")
 
     def _write(self, sql: bytes) -> None:

@@ -39,7 +39,8 @@ class LoadConnections:
     """
 
     def __init__(self, failure: str, tick: Callable[[], None]) -> None:
-        self._failure, self._tick = failure, tick
+        self._failure = failure
+        self._tick = tick
         self._changed = threading.Condition()
         self._waiting: list[TableJob] = []
         self._running: list[TableJob] = []
@@ -124,7 +125,8 @@ class LoadConnections:
         if isinstance(error, ServerError):
             error = OperationError(f"{self._failure}: table {'.'.join(job.table)}: {error}", Reason.LOAD)
         with self._changed:
-            self._error, self._is_closed = self._error or error, True
+            self._error = self._error or error
+            self._is_closed = True
 
     def _take(self) -> TableJob | None:
         with self._changed:
@@ -138,7 +140,8 @@ class LoadConnections:
 
 
 def _first_ready(running: Sequence[TableJob], waiting: Sequence[TableJob]) -> TableJob | None:
-    busy, blocked = {job.table for job in running}, {job.table for job in running if job.is_alone}
+    busy = {job.table for job in running}
+    blocked = {job.table for job in running if job.is_alone}
     for job in waiting:
         if job.table not in blocked and not (job.is_alone and job.table in busy):
             return job

@@ -75,7 +75,8 @@ class DumpOutline:
         self._buffer = bytearray(_VERSION)
         self._offset = 0
         self._rows: OutlineEntry | None = None  # while further rows may extend it
-        self._collation, self._sql_mode = _UTF8MB4, 0
+        self._collation = _UTF8MB4
+        self._sql_mode = 0
         self._tables: set[tuple[str, str]] = set()
 
     @classmethod
@@ -130,7 +131,8 @@ class DumpOutline:
         elif kind is PieceKind.COMMENT or database in SYSTEM_SCHEMAS:
             return
         elif kind in _ROWS:
-            start, rows = self._offset, self._rows
+            start = self._offset
+            rows = self._rows
             if rows and (rows.database, rows.table, rows.end) == (database, table, start):
                 start = rows.start
             else:

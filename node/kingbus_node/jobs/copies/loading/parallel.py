@@ -64,7 +64,8 @@ class ParallelLoad:
         variables: Collection[str],
     ) -> None:
         """`connect` adds as many `connections` as it can, and is called at most once. `variables`: the server's."""
-        self._client, self._connections = client, connections
+        self._client = client
+        self._connections = connections
         self._connect: Callable[[], None] | None = connect
         self._names = [name for name in _INSERT_SETTINGS if name in variables]
         self._settings: bytes | None = None  # None while the client may be running something
@@ -73,7 +74,9 @@ class ParallelLoad:
 
     def add(self, piece: DumpPiece) -> None:
         """Run the dump's next piece, perhaps later."""
-        kind, name, table = piece.kind, (piece.database, piece.table), self._table
+        kind = piece.kind
+        name = (piece.database, piece.table)
+        table = self._table
         if kind in (PieceKind.COMMENT, PieceKind.SETTING):
             self._is_by_a_tool = self._is_by_a_tool or _BY_A_TOOL.search(piece.text) is not None
         elif table is not None and table.name == name and kind is PieceKind.LOCK:
@@ -130,7 +133,8 @@ class ParallelLoad:
             # With the checks on, the server keeps an index that another table's foreign key needs.
             self._connections.submit(TableJob(table.name, (*setup, b"SET foreign_key_checks = 1"), table.keys.drop))
         # MariaDB locks an empty table for its first INSERT.
-        is_alone, table.setup = not (table.plan.any_order and table.setup), setup
+        is_alone = not (table.plan.any_order and table.setup)
+        table.setup = setup
         if table.plan.ascii_setting and _READS_UTF8 in setup[0] and piece.database.isascii() and piece.text.isascii():
             setup += (table.plan.ascii_setting,)
         self._connections.submit(TableJob(table.name, setup, self._client.inserter(piece), len(piece.text), is_alone))
@@ -162,7 +166,8 @@ class _LateKeys:
     """The indexes of one table that are built after its rows."""
 
     def __init__(self, table: str, plan: TablePlan) -> None:
-        self._alter, self._keys = to_bytes(f"ALTER TABLE {quote_name(table)} "), plan.late_keys
+        self._alter = to_bytes(f"ALTER TABLE {quote_name(table)} ")
+        self._keys = plan.late_keys
         self._are_dropped = False
 
     def drop(self, run: RunStatement) -> None:

@@ -99,7 +99,8 @@ def unquote(name: bytes) -> str:
 class _PieceReader:
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
-        self._data, self._at = b"", 0
+        self._data = b""
+        self._at = 0
         self._database = self._table = ""
         self._is_by_kingbus = self._is_in_floats = self._has_long_values = False
 
@@ -123,11 +124,13 @@ class _PieceReader:
 
     def _read_more(self) -> bool:
         if chunk := next(filter(None, self._chunks), b""):
-            self._data, self._at = self._data[self._at :] + chunk, 0
+            self._data = self._data[self._at :] + chunk
+            self._at = 0
         return bool(chunk)
 
     def _take(self, kind: PieceKind, end: int, table: str = "", database: str = "") -> DumpPiece:
-        text, self._at = self._data[self._at : end], end
+        text = self._data[self._at : end]
+        self._at = end
         return DumpPiece(kind, text, database or self._database, table)
 
     def _has_carriage_returns(self) -> bool:
@@ -166,7 +169,8 @@ class _PieceReader:
         yield self._take(PieceKind.OTHER_ROWS, end, self._table)
 
     def _read_other(self) -> DumpPiece | None:
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
         if self._is_in_floats:
             return self._read_floats()
         if comments := _COMMENTS.match(data, at):
@@ -188,7 +192,8 @@ class _PieceReader:
         return found and self._take(PieceKind.OTHER_ROWS, found.end(), unquote(found[2]), unquote(found[1]))
 
     def _read_program(self, start: re.Match[bytes]) -> DumpPiece | None:
-        ending, end = b"%b\n%b" % (start[1], _DELIMITER_END), self._at
+        ending = b"%b\n%b" % (start[1], _DELIMITER_END)
+        end = self._at
         while (end := self._data.find(ending, end + 1)) >= 0:
             # Kingbus chooses a delimiter that the statement lacks. The other tools' may stand in a string.
             if self._is_by_kingbus or _is_outside_quotes(self._data[start.end() : end] + b"\n"):

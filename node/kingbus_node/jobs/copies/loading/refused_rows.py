@@ -48,7 +48,8 @@ class TableRows:
 
     def __init__(self, created: DumpPiece, refusals: Refusals) -> None:
         self.name = created.database, created.table
-        self._text, self._refusals = created.text, refusals
+        self._text = created.text
+        self._refusals = refusals
         self._altering = threading.Lock()
 
     @cached_property
@@ -102,7 +103,8 @@ class TableRows:
         """MySQL computes a virtual column at each INSERT, but not when the column is added. So a table can have older
         rows for which it fails. Dropping and adding it in place touches no row.
         """
-        alter, dropped = f"ALTER TABLE {quote_name(self.name[1])}", []
+        alter = f"ALTER TABLE {quote_name(self.name[1])}"
+        dropped = []
         with self._altering:
             for name, clause in _detachable_columns(self.definition):
                 if attempt(run, to_bytes(f"{alter} DROP {name}") + _IN_PLACE):
@@ -120,7 +122,8 @@ def _plain_definitions(table: CreateTable) -> Iterator[str]:
     """
     if table.engine in WITHOUT_OWN_ROWS or table.is_sequence:
         return
-    bare, collated = [], []
+    bare = []
+    collated = []
     for column in table.columns:
         charset, is_collated, _ = column.collation.partition("_")
         bare.append(f"{column.quoted_name} {column.declaration}{f' CHARACTER SET {charset}' if charset else ''}")
@@ -154,7 +157,8 @@ def _detachable_columns(table: CreateTable) -> Iterator[tuple[str, str]]:
 
 def _split_rows(sql: bytes, start: int) -> list[bytes]:
     """Return the rows of an INSERT, each in its parentheses; none if anything else follows `start`."""
-    rows, depth = [], 0
+    rows = []
+    depth = 0
     for token in _TOKEN.finditer(sql, start):
         if not depth:
             if sql[start : token.end()].lstrip(b", \n") != b"(":

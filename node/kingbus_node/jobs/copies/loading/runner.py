@@ -64,8 +64,10 @@ class LoadingClient:
     """The session in which a dump runs. Methods raise OperationError."""
 
     def __init__(self, process: ClientProcess, refusals: Refusals, session: DbaSession) -> None:
-        self._process, self._refusals = process, refusals
-        self._announces_roles, self._may_grant = preconditions.can_announce_roles(session), session.grants.may_grant
+        self._process = process
+        self._refusals = refusals
+        self._announces_roles = preconditions.can_announce_roles(session)
+        self._may_grant = session.grants.may_grant
         self._table: TableRows | None = None  # the last one that the dump has defined
         self._stored = 0  # the rows that this session has put into it
         self._missing: set[tuple[str, str]] = set()
@@ -74,7 +76,8 @@ class LoadingClient:
 
     def run(self, piece: DumpPiece) -> None:
         """Run the dump's next piece."""
-        process, kind = self._process, piece.kind
+        process = self._process
+        kind = piece.kind
         try:
             if kind in _OF_A_TABLE and (piece.database, piece.table) in self._missing:
                 self.skip_lines(piece.text.count(b"\n"))
@@ -110,7 +113,8 @@ class LoadingClient:
         self._process.finish()
 
     def _run_rows(self, piece: DumpPiece) -> None:
-        process, table = self._process, self._table
+        process = self._process
+        table = self._table
         process.send(piece.text)
         if len(self._insert) < _KEPT_BYTES:
             self._insert += piece.text
@@ -143,7 +147,8 @@ class LoadingClient:
             raise errors[0].error
 
     def _run_statements(self, piece: DumpPiece) -> None:
-        process, first_line = self._process, self._process.line
+        process = self._process
+        first_line = self._process.line
         if piece.kind is PieceKind.CREATE_TABLE:
             self._table = None if piece.database in SYSTEM_SCHEMAS else TableRows(piece, self._refusals)
             self._stored = 0

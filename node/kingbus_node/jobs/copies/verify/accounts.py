@@ -21,7 +21,8 @@ class SeparateAccounts:
 
     def __init__(self, sessions: Iterable[DbaSession]) -> None:
         self._names: set[tuple[str, str]] = set()
-        privileged, ordinary = set[tuple[str, str]](), set[tuple[str, str]]()
+        privileged = set[tuple[str, str]]()
+        ordinary = set[tuple[str, str]]()
         for session in sessions:
             self._names |= kept_accounts(session)
             # These must exist before replication starts, and `source prepare` creates its own outside the binlog.

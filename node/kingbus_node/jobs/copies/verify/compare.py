@@ -71,7 +71,8 @@ def _check_comparable(actual: Server, expected: Server, source: Server) -> None:
             Reason.IN_USE,
         )
     for server in (actual, expected):
-        own, others = server.session.dialect, source.session.dialect
+        own = server.session.dialect
+        others = source.session.dialect
         if own.flavor is not others.flavor:
             raise OperationError(
                 f"{server.address} runs {own.product}, but {source.address} {others.product}", Reason.SETTINGS
@@ -80,12 +81,14 @@ def _check_comparable(actual: Server, expected: Server, source: Server) -> None:
 
 class _Comparison:
     def __init__(self, servers: Servers, scope: Scope) -> None:
-        self._servers, self._scope = servers, scope
+        self._servers = servers
+        self._scope = scope
         self._verdict = Verdict()
         self._unsettled: dict[ObjectName, SuspectRows] = {}
 
     def run(self) -> Verdict:
-        verdict, scope = self._verdict, self._scope
+        verdict = self._verdict
+        scope = self._scope
         skipped = self._unopened_memory_tables()
         survey = Survey(self._servers, lambda name: name in scope and name not in skipped)
         definitions = survey.run(with_other_objects=scope.is_everything)

@@ -49,7 +49,8 @@ class _Reading:
 
 def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> Iterator[Finding]:
     """Yield a finding for each suspect that is not equal after all. Raises ServerError and OperationError."""
-    pending, earlier = set(suspects), None
+    pending = set(suspects)
+    earlier = None
     deadline = time.monotonic() + servers.patience
     while pending:
         reading = _read(servers, pending)

@@ -59,7 +59,9 @@ def verify_replica(context: JobContext, request: VerifyReplicaRequest) -> Verify
 
 class _ReplicaCheck:
     def __init__(self, context: JobContext, request: VerifyReplicaRequest) -> None:
-        self._client, self._request, self._observer = context.client, request, context.observer
+        self._client = context.client
+        self._request = request
+        self._observer = context.observer
         self._replica = Endpoint(context.login, request.server)
         other_file = request.source_defaults_file
         self._login = context.login if other_file is None else Login.read(other_file)  # for the other servers
@@ -184,9 +186,11 @@ class _ReplicaCheck:
 
     def _tell_cluster(self, cluster: ClusterView, outcome: Outcome, scope: Scope, started: float) -> None:
         """Record the result for a candidate. `started` is the `time.monotonic` at which the comparison began."""
-        server, identity = self._request.server, read_identity(self._sessions[0]).key
+        server = self._request.server
+        identity = read_identity(self._sessions[0]).key
         is_equal = outcome is Outcome.EQUAL and scope.is_everything
-        doubt, clears = find_doubt(cluster.state.metadata, identity), is_equal and self._request.clears_mark
+        doubt = find_doubt(cluster.state.metadata, identity)
+        clears = is_equal and self._request.clears_mark
         if (doubt or cluster.has_failover) and (is_equal or outcome is Outcome.DIFFERENT):
             try:
                 self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)

@@ -67,7 +67,9 @@ class RowCheck:
     """The rounds for one table. `rows` counts the expected rows. Raises ServerError and OperationError."""
 
     def __init__(self, servers: Servers, catalogs: Sequence[Catalog], name: ObjectName, suspect: SuspectRows) -> None:
-        self._servers, self._catalogs, self._name = servers, catalogs, name
+        self._servers = servers
+        self._catalogs = catalogs
+        self._name = name
         self._key = suspect.key
         self._pending = [_piece(pair, 1) for pair in suspect.pairs]
         self.rows = suspect.equal_rows
@@ -100,7 +102,9 @@ class RowCheck:
 
     def _settle(self) -> bool:
         """Run rounds until no range is pending, and return True; or until the `_obstacle` has lasted too long."""
-        stuck_since, pause, is_open = None, 0.05, False
+        stuck_since = None
+        pause = 0.05
+        is_open = False
         while True:
             try:
                 if not is_open and not (is_open := self._open()):
@@ -108,7 +112,9 @@ class RowCheck:
                 with self._limiting_reads():
                     has_advanced = self._run_round()
             except QueryError as error:
-                self._obstacle, has_advanced, is_open = str(error), False, False
+                self._obstacle = str(error)
+                has_advanced = False
+                is_open = False
                 if error.code in TIME_LIMIT_ERRORS:
                     self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
                 elif error.code not in _AFTER_DDL:
@@ -124,7 +130,8 @@ class RowCheck:
                 self._obstacle = _LAGS
                 return False
             if has_advanced:
-                stuck_since, pause = None, 0.05
+                stuck_since = None
+                pause = 0.05
                 continue
             stuck_since = stuck_since or time.monotonic()
             if time.monotonic() - stuck_since > self._servers.patience:
@@ -151,12 +158,16 @@ class RowCheck:
         if key != self._key:
             ranges = _cut(self._original, WHOLE_TABLE, CHUNK_ROWS) if key else [WHOLE_TABLE]
             self._key, self._pending = key, [_Piece(keys, CHUNK_ROWS) for keys in ranges]
-            self.rows, self._surplus, self._named, self._wide = 0, 0, [], []
+            self.rows = 0
+            self._surplus = 0
+            self._named = []
+            self._wide = []
         return True
 
     def _run_round(self) -> bool:
         """Read the first pending ranges. Return whether that has brought the first one closer to a result."""
-        first, pieces = self._pending[0], self._next_pieces()
+        first = self._pending[0]
+        pieces = self._next_pieces()
         lag = self._servers.begin()
         if lag > _MOST_LAG:
             self._lagged += lag
@@ -206,7 +217,8 @@ class RowCheck:
 
     def _choose_lock(self, first: _Piece, lag: float) -> str | None:
         """Return the statement that makes the round exact, or None for a round without a lock."""
-        servers, is_stubborn = self._servers, first.tries >= _STUBBORN
+        servers = self._servers
+        is_stubborn = first.tries >= _STUBBORN
         if not first.tries:
             return None
         if lag > _MOST_LAG:
@@ -224,7 +236,8 @@ class RowCheck:
 
     def _read_exactly(self, pieces: Sequence[_Piece], lock: str) -> list[Pair] | None:
         """Return the sums at one position, or None if the lock was not granted, or did not last for long enough."""
-        servers, requested = self._servers, time.monotonic()
+        servers = self._servers
+        requested = time.monotonic()
         started = None
         with servers.holder.hold(lock) as hold:
             if hold is None:
@@ -265,7 +278,8 @@ class RowCheck:
         return [self._original.read_sum(server, piece.keys) for piece in pieces]
 
     def _pairs(self, pieces: Sequence[_Piece], started: Sequence[_Sums]) -> list[Pair]:
-        expected, actual = self._original.wait(started[0]), self._copy.wait(started[1])
+        expected = self._original.wait(started[0])
+        actual = self._copy.wait(started[1])
         return [Pair(piece.keys, *sums) for piece, *sums in zip(pieces, expected, actual, strict=True)]
 
     def _record(self, pairs: Sequence[Pair]) -> None:

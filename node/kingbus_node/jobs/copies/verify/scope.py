@@ -49,7 +49,8 @@ def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest
     def listed(kind: str) -> list[str]:
         return fold(filters[kind]).split(",") if kind in filters else []
 
-    do_databases, ignored_databases = listed("Do_DB"), listed("Ignore_DB")
+    do_databases = listed("Do_DB")
+    ignored_databases = listed("Ignore_DB")
     rewritten = {name.strip("() ") for rule in listed("Rewrite_DB") for name in rule.split("->")}
     rules = [
         *((re.compile(re.escape(name)), True) for name in listed("Do_Table")),
@@ -60,7 +61,8 @@ def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest
     by_default = not any(is_applied for _, is_applied in rules)
 
     def test(name: TableName) -> bool:
-        database, both = fold(name.database or ""), fold(f"{name.database}.{name.table}")
+        database = fold(name.database or "")
+        both = fold(f"{name.database}.{name.table}")
         if database in rewritten or (database not in do_databases if do_databases else database in ignored_databases):
             return False
         return next((is_applied for pattern, is_applied in rules if pattern.fullmatch(both)), by_default)

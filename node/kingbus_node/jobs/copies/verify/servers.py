@@ -85,8 +85,11 @@ class Servers:
         patience: float,
         on_wait: Callable[[], None],
     ) -> None:
-        self.source, self.observer, self.patience = source, observer, patience
-        self._log, self._on_wait = log, on_wait
+        self.source = source
+        self.observer = observer
+        self.patience = patience
+        self._log = log
+        self._on_wait = on_wait
         self._all = {source, *compared}
         self._by_position = source.session.dialect.has_gtid_mode and (
             read_variable(source.session, "gtid_mode") != GTIDS_ON
@@ -178,7 +181,8 @@ class Servers:
 
     def _begin_at(self, sides: Sequence[Side], goal: Position, deadline: float) -> list[Side]:
         """Begin each snapshot as soon as its server has reached `goal`. Return the sides that have not by then."""
-        behind, (interval, longest) = list(sides), _POLL_INTERVALS
+        behind = list(sides)
+        (interval, longest) = _POLL_INTERVALS
         while True:
             for side in [side for side in behind if self._has_reached(side.server, goal)]:
                 side.snapshot.begin()

@@ -35,7 +35,8 @@ class SuspectRows:
     @property
     def row_counts(self) -> tuple[int, int] | None:
         """The table's rows on the expected and on the actual server, if it was read."""
-        expected, actual = sum(pair.expected.rows for pair in self.pairs), sum(pair.actual.rows for pair in self.pairs)
+        expected = sum(pair.expected.rows for pair in self.pairs)
+        actual = sum(pair.actual.rows for pair in self.pairs)
         return (self.equal_rows + expected, self.equal_rows + actual) if self.pairs else None
 
 
@@ -68,7 +69,8 @@ class Survey:
     """One reading of all objects in a scope. Raises ServerError and OperationError."""
 
     def __init__(self, servers: Servers, scope: Scope) -> None:
-        self._servers, self._scope = servers, scope
+        self._servers = servers
+        self._scope = scope
         self._findings = Findings(*(side.snapshot.dialect for side in servers.sides))
         self._begun = 0.0
         is_locking = any(side.keeps_locks for side in servers.sides)
@@ -112,7 +114,8 @@ class Survey:
         is_alike = _have_same_columns(original, copy) and original.key_digest == copy.key_digest
         if not (is_alike and original.has_snapshots and copy.has_snapshots):
             return lambda: None
-        started, followed = [], dict[KeyRange, Future[RowSum]]()
+        started = []
+        followed = dict[KeyRange, Future[RowSum]]()
         try:
             for chunk in original.start_chunks():
                 started.append(chunk)

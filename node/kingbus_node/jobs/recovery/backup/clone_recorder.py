@@ -95,10 +95,14 @@ class CloneRecorder:
 
     def __init__(self, login: Login, address: Address, max_rate: int, max_blocking_time: float) -> None:
         """`max_rate`: bytes a second, or 0 for no limit."""
-        self._login, self._address, self._max_rate = login, address, max_rate
-        self._stage, self._file_bytes = Stage.INIT, 0
+        self._login = login
+        self._address = address
+        self._max_rate = max_rate
+        self._stage = Stage.INIT
+        self._file_bytes = 0
         self._held_since: float | None = None  # while a part waits for the store
-        self._is_complete, self._ended = False, threading.Event()
+        self._is_complete = False
+        self._ended = threading.Event()
         self._max_blocking_time = max_blocking_time
         self._error: OperationError | None = None
 
@@ -150,7 +154,8 @@ class CloneRecorder:
 
     def _receive(self, link: _Link, locator: bytes, *, encrypted: bool) -> Iterator[memoryview]:
         buffers = Buffers(PART_BYTES + MAX_BUFFER + _SMALL_PACKET)
-        part, size = buffers.get(buffers.size), 0
+        part = buffers.get(buffers.size)
+        size = 0
         link.send(bytes([Command.EXECUTE]))
         while payload := link.receive(part[size:]):
             size += HEADER + len(payload)
@@ -165,7 +170,8 @@ class CloneRecorder:
                         side.leave()
             if size >= PART_BYTES:
                 yield part[:size]
-                part, size = buffers.get(buffers.size), 0
+                part = buffers.get(buffers.size)
+                size = 0
         if self._stage is not Stage.DONE:
             raise malformed("the donor ended the clone before its last stage")
         link.leave()
@@ -204,14 +210,16 @@ class CloneRecorder:
 
     def _watch(self, server: Queries) -> None:
         """Return once the clone has ended, or raise OperationError if it must stop."""
-        kept_from, guard = _redo_written(server), CloneGuard(server, self._address, self._max_blocking_time)
+        kept_from = _redo_written(server)
+        guard = CloneGuard(server, self._address, self._max_blocking_time)
         while not self._ended.wait(_WATCH_INTERVAL):
             guard.check(copies_pages=self._stage is Stage.PAGES)
             if (since := self._held_since) is not None and time.monotonic() - since > MAX_STALL:
                 raise self._stopped(
                     f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
                 )
-            written, limit = _redo_written(server), max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
+            written = _redo_written(server)
+            limit = max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
             if self._stage is not Stage.PAGES:
                 kept_from = written
             elif written - kept_from > limit:

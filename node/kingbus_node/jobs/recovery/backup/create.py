@@ -154,7 +154,8 @@ def _attempt_backup(
         running = _clone(catalog, recorder, login, address, encrypted=is_encrypted)
     else:
         running = _dump(catalog, end, login, address, request, outline)
-    store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
+    store = BackupStore(catalog.bucket, catalog.keys)
+    backup_id = new_backup_id(time.time())
     with outlasting_outages(catalog.bucket, tick), _deleted_on_failure(store, backup_id):
         with running as output:
             started = time.time()
@@ -222,7 +223,8 @@ def _check_server(
             "out --command, to take a dump"
         )
     with contextlib.closing(login.connect(address)) as connection:
-        dialect, is_encrypted = connection.dialect, False
+        dialect = connection.dialect
+        is_encrypted = False
         if kind is BackupKind.CLONE:
             is_encrypted = check_donor(connection, address, archive_is_encrypted=bool(catalog.keys.newest))
         elif kind is BackupKind.DUMP:  # first, so that one refusal names all that is missing
@@ -236,7 +238,8 @@ def _check_server(
             raise OperationError(
                 f"a Kingbus command has not finished on {address}. Use another server", Reason.UNFINISHED
             )
-        gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
+        gtids = read_gtids(connection)
+        is_replica = bool(read_channels(connection))
         is_writable = read_access(connection).mode is AccessMode.READ_WRITE
         filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
     if by_position:
@@ -367,7 +370,9 @@ def _clone(
         return moment
 
     with connect() as server:
-        identity, profile, before = read_identity(server), read_profile(server), read_data_position(server)
+        identity = read_identity(server)
+        profile = read_profile(server)
+        before = read_data_position(server)
     with recorder.recording(identity, profile, encrypted=encrypted) as parts:
         yield _Running(parts, before, after)
 

@@ -101,7 +101,8 @@ def expire_binlogs(
 
 
 def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence[Range]) -> _Need:
-    who, archives = f"backup {listed.id}", [part.name for part in catalog.parts]
+    who = f"backup {listed.id}"
+    archives = [part.name for part in catalog.parts]
     if listed.backup is None:
         raise OperationError(f"cannot tell which of them {who} needs: {listed.problem}")
     least = replace(listed.backup, gtids_after=listed.backup.gtids_before)
@@ -160,7 +161,8 @@ def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]
     if status.silent or not status.quorum or status.leader is None:
         cause = f"{', '.join(status.silent)} did not respond" if status.silent else "the cluster has no leader"
         raise OperationError(f"{cause}, so some readers may be unknown. See `kingbus status`")
-    url, name = catalog.bucket.url, catalog.parts[-1].name
+    url = catalog.bucket.url
+    name = catalog.parts[-1].name
     is_there = status.archive is not None and (status.archive.url or "").rstrip("/") == url.rstrip("/")
     if not is_there or find_archive(client) != name:
         raise OperationError(

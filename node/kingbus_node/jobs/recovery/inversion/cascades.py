@@ -40,7 +40,8 @@ def cascades_of(keys: Sequence[CascadingKey] | None, table: MatchedTable) -> lis
     """Locate the keys that refer to a table among its columns. None stands for keys that are unknown."""
     if keys is None:
         return [Cascade(None, (), on_delete=True, on_update=True)]
-    cascades, columns = [], [column.name.lower() for column in table.definition.columns]
+    cascades = []
+    columns = [column.name.lower() for column in table.definition.columns]
     for key in keys:
         is_known = set(key.referenced) <= set(columns)  # or the key is that of another table with a similar name
         positions = list(map(columns.index, key.referenced)) if is_known else []

@@ -52,7 +52,8 @@ class Field(NamedTuple):
     @property
     def expression(self) -> str:
         """The SQL for the column's form."""
-        name, kind = quote_name(self.name), self.column.type
+        name = quote_name(self.name)
+        kind = self.column.type
         data = f"CAST({name} AS BINARY)"
         if kind in _TIMES:
             form = name
@@ -89,7 +90,9 @@ class Field(NamedTuple):
 
     def forms(self, values: Sequence[bytes | None]) -> list[str]:
         """Return the `form` of each value, several times as fast for the common types."""
-        kind, signed, number = self.column.type, not self.column.unsigned, int.from_bytes
+        kind = self.column.type
+        signed = not self.column.unsigned
+        number = int.from_bytes
         if kind in INTEGERS:
             if (code := _PACKED.get(self.column.size)) and None not in values:
                 layout = f"<{len(values)}{code if signed else code.upper()}"

@@ -59,15 +59,18 @@ class RowLookup:
         if self.is_scan:
             yield from self._scan_conditions(keys)
             return
-        first, name = self.key[0], quote_name(self.key[0].name)
+        first = self.key[0]
+        name = quote_name(self.key[0].name)
         if len(self.key) == 1 and first.column.type in INTEGERS:
             ranges, singles = _consecutive(sorted({int(form) for (form,) in keys}))
             alternatives: Iterable[str] = (f"{name} BETWEEN {low} AND {high}" for low, high in ranges)
             listed: Iterable[str] = map(str, singles)
         elif len(self.key) == 1 and first.is_string:
-            alternatives, listed = (), (first.literal(form) for (form,) in keys)
+            alternatives = ()
+            listed = (first.literal(form) for (form,) in keys)
         else:
-            alternatives, listed = map(self._equality, keys), ()
+            alternatives = map(self._equality, keys)
+            listed = ()
         yield from map(" OR ".join, in_groups(alternatives, _ALTERNATIVES))
         yield from (f"{name} IN ({', '.join(values)})" for values in in_groups(listed, _LISTED))
 
@@ -76,7 +79,8 @@ class RowLookup:
         return " AND ".join(f"{quote_name(field.name)} = {field.literal(form)}" for field, form in pairs)
 
     def _scan_conditions(self, keys: Collection[Forms]) -> Iterator[str]:
-        line, digests = _line(self.key), sorted({sha256(",".join(key).encode()).hexdigest() for key in keys})
+        line = _line(self.key)
+        digests = sorted({sha256(",".join(key).encode()).hexdigest() for key in keys})
         for first in range(0, len(digests), _DIGESTS):
             yield f"SHA2({line}, 256) IN ({', '.join(map(repr, digests[first : first + _DIGESTS]))})"
 
@@ -88,7 +92,8 @@ def in_groups(texts: Iterable[str], count: int) -> Iterator[list[str]]:
     for text in texts:
         if group and (len(group) == count or size + len(text) > _QUERY_BYTES):
             yield group
-            group, size = [], 0
+            group = []
+            size = 0
         group.append(text)
         size += len(text)
     if group:

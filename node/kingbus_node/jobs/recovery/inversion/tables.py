@@ -62,7 +62,8 @@ class MatchedTable:
         mapped, transaction = next(iter(maps.items()))
         name = mapped.map.name
         definition = _checked_definition(server, name, transaction)
-        columns, indexes = definition.columns, definition.unique_indexes
+        columns = definition.columns
+        indexes = definition.unique_indexes
         # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
         optional = [column for column in columns if column.formula and (server.dialect.is_mariadb or computes_columns)]
         for described, user in maps.items():

@@ -105,7 +105,8 @@ class TransactionReader(ABC):
         self.transactions: list[Transaction] = []
         self._max_event = max_event
         self._format = b""
-        self._flavor, self._checksum = Flavor.MYSQL, False
+        self._flavor = Flavor.MYSQL
+        self._checksum = False
         self._open: Transaction | None = None
         self._begun = False  # the open transaction needs a commit, and does not end with its first statement
         self._definitions: dict[bytes, bytes] = {}  # by table id
@@ -176,12 +177,14 @@ class TransactionReader(ABC):
             raise BinlogError(f"expected the end of transaction {self._open.gtid}, found only a part of it")
 
     def _start(self, gtid: str) -> Transaction:
-        self._open, self._definitions = Transaction(gtid, self._format), {}
+        self._open = Transaction(gtid, self._format)
+        self._definitions = {}
         self.transactions.append(self._open)
         return self._open
 
     def _add_content(self, event: bytes) -> None:
-        code, transaction = event[4], self._open
+        code = event[4]
+        transaction = self._open
         if code == _E.INCIDENT:  # MariaDB gives it no GTID
             self._refuse(transaction or self._start(""), Obstacle.UNSUPPORTED_EVENT, "stands for unlogged changes")
             self._open = transaction if self._begun else None

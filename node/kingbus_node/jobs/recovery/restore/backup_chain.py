@@ -68,7 +68,8 @@ def await_backups(
 
 def _list_enough(catalog: ArchiveCatalog, wanted: str | None) -> list[ListedBackup]:
     """List the newest backups, or those from `wanted` on, until there are `_ENOUGH` dumps with fingerprints."""
-    ids, count = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key >= (wanted or "")], _ENOUGH
+    ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key >= (wanted or "")]
+    count = _ENOUGH
     while True:
         listed = list_backups(catalog, ids=ids[-count:] if wanted is None else ids[:count])
         dumps = [item for item in listed if item.state in _TO_TRY and item.backup and item.backup.has_fingerprints]

@@ -51,7 +51,9 @@ def numbered_table(change: SchemaChange) -> TableName | None:
         if (kind.verb, kind.object) != ("ALTER", "TABLE"):
             return None
         tokens.skip("IF", "EXISTS")
-        table, is_adding, depth = tokens.name(), False, 0
+        table = tokens.name()
+        is_adding = False
+        depth = 0
         follows_name = False  # a column can be called serial, too
         while token := tokens.advance():
             depth += {"(": 1, ")": -1}.get(token, 0)

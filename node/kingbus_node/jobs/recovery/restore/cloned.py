@@ -31,7 +31,8 @@ class CloneNote:
     @classmethod
     def of(cls, session: DbaSession, record: RestoreJournal) -> Self:
         """Return the note for a server that has no restart mark yet."""
-        originals, persisted = session.variables().updated(record.settings), read_persisted(session)
+        originals = session.variables().updated(record.settings)
+        persisted = read_persisted(session)
         own = {name: persisted[name] for name in _PERSISTED if name in persisted}
         return cls(record.backup, record.spare, [originals[name] for name in _ACCESS], own)
 

@@ -38,7 +38,9 @@ class Destination:
         self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
     ) -> None:
         """`note`: that of a clone which this run has just made."""
-        self._restore, self._session, self._request = restore, session, request
+        self._restore = restore
+        self._session = session
+        self._request = request
         self._name = str(session.address)
         self.variables = session.variables()
         self.identity = ServerIdentity.of(self.variables)
@@ -104,7 +106,8 @@ class Destination:
 
     def refuse_source(self, end: ExecutedSet) -> None:
         """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
-        session, own = self._session, self.identity.name
+        session = self._session
+        own = self.identity.name
         if session.dialect.has_server_uuid:
             if own in writer_uuids(self._restore.state):
                 raise OperationError(
@@ -121,7 +124,8 @@ class Destination:
 
     def refuse_own_writes(self, end: ExecutedSet) -> None:
         """Refuse a server with transactions that no source had."""
-        session, dialect = self._session, self._session.dialect
+        session = self._session
+        dialect = self._session.dialect
         position = read_position(session)
         own: ExecutedSet
         if dialect.has_separate_position:

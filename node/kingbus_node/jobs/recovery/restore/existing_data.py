@@ -26,7 +26,10 @@ class ExistingData:
     """The data that a server already has. Methods raise OperationError, ServerError and StoreError."""
 
     def __init__(self, restore: Restore, session: DbaSession, request: RestoreRequest, server: Destination) -> None:
-        self._restore, self._session, self._request, self._server = restore, session, request, server
+        self._restore = restore
+        self._session = session
+        self._request = request
+        self._server = server
         self._name = str(session.address)
 
     def start_of_user_data(self, skipped: list[str], end: ExecutedSet) -> ReplayStart:
@@ -45,7 +48,8 @@ class ExistingData:
 
     def _refuse_stranger(self, position: ExecutedSet, end: ExecutedSet) -> None:
         """Refuse a server whose GTIDs fit, but whose data is that of another cluster, or may be and is in use."""
-        session, restore = self._session, self._restore
+        session = self._session
+        restore = self._restore
         history = check_archive_history(restore.catalog, restore.state, session.login, session.address)
         if (history is History.PROVEN and position) or has_reached(position, end):
             return
@@ -64,7 +68,8 @@ class ExistingData:
             return None
 
     def _start_by_gtid(self, skipped: list[str]) -> ReplayStart:
-        session, journal = self._session, self._server.journal
+        session = self._session
+        journal = self._server.journal
         position = self._server.position()
         if not position and journal is None and self._request.backup != NO_BACKUP:
             variable = session.dialect.position_variable

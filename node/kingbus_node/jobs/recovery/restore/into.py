@@ -69,7 +69,8 @@ class RestoreInto:
     """The restore of one server. Methods raise OperationError, ServerError, StoreError and OSError."""
 
     def __init__(self, restore: Restore, session: DbaSession) -> None:
-        self._restore, self._session = restore, session
+        self._restore = restore
+        self._session = session
         self._channel = channel.ReplicaChannel(session)
 
     def plan(self, request: RestoreRequest) -> RestorePlan:
@@ -151,7 +152,9 @@ class RestoreInto:
         self, plan: RestorePlan, later: Restore, serve: ServeSettings, listen: Address | None, directory: Path
     ) -> None:
         """Replay on to a `later` target. Only for `at_target`, and for a request with `onward`."""
-        session, name, end = self._session, str(self._session.address), later.state.executed
+        session = self._session
+        name = str(self._session.address)
+        end = later.state.executed
         assert end is not None
         at = plan.start.at and file_position(self._restore.state)
         self._restore.stop_serving()  # the next listener may need its port
@@ -168,7 +171,8 @@ class RestoreInto:
 
     def _clone(self, plan: RestorePlan, stored: StoredClone, listen: Address | None) -> RestorePlan:
         """Clone the backup, and return the plan for the restarted server."""
-        session, login = self._session, self._session.login
+        session = self._session
+        login = self._session.login
         if plan.note is not None:
             plan = self._settle_clone(plan, None)
         record = replace(_next_journal(plan), position="", boot=0)
@@ -205,7 +209,8 @@ class RestoreInto:
     def _settle_clone(self, plan: RestorePlan, own: OwnParts | None) -> RestorePlan:
         """Replace a clone's note with the journal, and its donor's channels with the server's `own` parts."""
         assert plan.note is not None
-        session, record = self._session, _next_journal(plan)
+        session = self._session
+        record = _next_journal(plan)
         change_settings(session, record, _ONLY_OUR_WRITES)
         channel.remove_channels(session)
         report = FillReport()
@@ -278,7 +283,8 @@ class RestoreInto:
 
     def _ignore_provider_tables(self, record: RestoreJournal) -> None:
         """Leave out the changes of those tables of a provider of which the backup has no exact rows."""
-        managed, status = ManagedCopy.read(self._session), self._channel.status()
+        managed = ManagedCopy.read(self._session)
+        status = self._channel.status()
         if managed is None or not managed.ignored:
             return
         if not self._session.dialect.has_channel_filters:  # the filter outlasts the channel
@@ -288,7 +294,8 @@ class RestoreInto:
         self._channel.ignore_provider_tables(managed.ignored)
 
     def _verify(self, plan: RestorePlan) -> None:
-        session, state = self._session, self._restore.state
+        session = self._session
+        state = self._restore.state
         position = read_position(session)
         beyond = compare(position, state).errant() or compare(read_gtids(session).executed, state).errant()
         if beyond or not has_reached(position, plan.end):
@@ -300,7 +307,8 @@ class RestoreInto:
 
     def kept_mistakes(self, plan: RestorePlan) -> KeptMistakes:
         """Return where the transactions that were left out on the restored server have an effect all the same."""
-        restore, session = self._restore, self._session
+        restore = self._restore
+        session = self._session
         skipped = skipped_earlier(session)
         with restore.open_reader() as reader:
             ends = filter(None, (reader.first_entry_where(partial(has_gtid, gtid=gtid)) for gtid in skipped))
@@ -316,10 +324,12 @@ class RestoreInto:
             ) from error
 
     def _caveats(self, plan: RestorePlan, record: RestoreJournal) -> Iterator[str]:
-        restore, session = self._restore, self._session
+        restore = self._restore
+        session = self._session
         if record.backup and not is_backup_id(record.backup):
             yield from float_warnings(session)
-        position, at = executed_from_json(plan.end.flavor, record.start), FilePosition.match(record.position)
+        position = executed_from_json(plan.end.flavor, record.start)
+        at = FilePosition.match(record.position)
 
         def is_replayed(change: SchemaChange) -> bool:
             if at is not None:
@@ -367,7 +377,8 @@ def _is_restored(plan: RestorePlan, table: TableName) -> bool:
 
 def _next_journal(plan: RestorePlan) -> RestoreJournal:
     """Return the journal with which this run begins."""
-    start, variables = str(plan.start.position), plan.variables
+    start = str(plan.start.position)
+    variables = plan.variables
     record = plan.journal or RestoreJournal(Phase.LOADED, start=start)
     if plan.dump is not None:
         record = replace(

@@ -76,7 +76,8 @@ def restore_server(
 
     `set_up_source` is called at the end if the server is one of a cluster that waits for its source to be restored.
     """
-    config, login = context.archive_config, context.login
+    config = context.archive_config
+    login = context.login
     logins = [login, *map(Login.read, filter(None, [request.source_defaults_file]))]
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
     if not choices.tables:

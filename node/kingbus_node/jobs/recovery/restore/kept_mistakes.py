@@ -87,7 +87,10 @@ class _Search:
         read_table: Callable[[TableName], TableDefinition | None],
         is_restored: Callable[[TableName], bool],
     ) -> None:
-        self._rows, self._skipped, self._read_table, self._is_restored = rows, skipped, read_table, is_restored
+        self._rows = rows
+        self._skipped = skipped
+        self._read_table = read_table
+        self._is_restored = is_restored
         self._tables: dict[TableName, _Table] = {}
         self._any_table = False  # a skipped statement does not tell which tables it changes
         self._unknown: dict[TableName, str] = {}
@@ -168,19 +171,26 @@ class _Search:
             table.is_traced = False
         for row in read_rows(mapped, event.reader, _VALUE_BYTES) if table.is_traced else ():
             before, after = _images(row)
-            old_key, key = _digest(before, table.key), _digest({**before, **after}, table.key)
+            old_key = _digest(before, table.key)
+            key = _digest({**before, **after}, table.key)
             if key is None:
                 table.is_traced = False
                 return
             columns = {column for column, cell in after.items() if not _is_same(cell, before.get(column))}
-            earlier, gtid, shown = _digest(before, sorted(columns)), None, None
+            earlier = _digest(before, sorted(columns))
+            gtid = None
+            shown = None
             if found := self._pop(table, old_key) if before else None:  # another skipped change of this row
                 columns.update(json.loads(found[0]))
-                earlier, gtid, shown = None, found[2], found[3]
+                earlier = None
+                gtid = found[2]
+                shown = found[3]
             self._put(table, key, json.dumps(sorted(columns)), earlier, gtid, shown)
 
     def _take_later_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
-        table, kind, gtid = self._tables[mapped.name], ROW_EVENTS[event.type], event.transaction.gtid
+        table = self._tables[mapped.name]
+        kind = ROW_EVENTS[event.type]
+        gtid = event.transaction.gtid
         if table.is_altered and kind is not ChangeKind.DELETE and not _fits(mapped, table.definition):
             self._unknown.setdefault(mapped.name, gtid)  # a replica assigns values by their position
         if kind is ChangeKind.INSERT:
@@ -198,15 +208,18 @@ class _Search:
             if found is None or not after:  # a deleted row keeps nothing
                 continue
             columns, earlier, first, shown = found
-            changed, now = json.loads(columns), {**before, **after}
+            changed = json.loads(columns)
+            now = {**before, **after}
             if earlier is not None and _digest(after, changed) == earlier:
                 continue  # a later transaction has restored the earlier values
             if first is not None or not after.keys().isdisjoint(changed):
-                first, shown = first or gtid, _describe_key(mapped, table, now)
+                first = first or gtid
+                shown = _describe_key(mapped, table, now)
             self._put(table, _digest(now, table.key), columns, earlier, first, shown)
 
     def _pop(self, table: _Table, key: bytes | None) -> tuple[str, bytes | None, str | None, str | None] | None:
-        where, values = "FROM changed WHERE tab = ? AND key = ?", (table.number, key)
+        where = "FROM changed WHERE tab = ? AND key = ?"
+        values = (table.number, key)
         found = self._rows.execute(f"SELECT columns, earlier, gtid, shown {where}", values).fetchone()
         if found is None:
             return None
@@ -259,7 +272,8 @@ def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
     known = () if table.definition is None else table.definition.columns
     parts = []
     for number in table.key:
-        cell, column = image[number], known[number] if number < len(known) else None
+        cell = image[number]
+        column = known[number] if number < len(known) else None
         try:
             value = next(iter(dict(decode_row(mapped, Row(None, [cell]))["values"]).values()))  # type: ignore[arg-type]
         except BinlogError:

@@ -39,7 +39,8 @@ class Listener:
         directory: Path,
     ) -> None:
         """Start serving the log. Raises OSError."""
-        account, local = one_time_account(directory, NAME), session.connection.local_host
+        account = one_time_account(directory, NAME)
+        local = session.connection.local_host
         listen = listen or Address(local, 0)
         tables = None if plan.tables is None else plan.tables.filter
         options = replace(serve_options(serve, listen, directory, account), system_zone=plan.system_zone, tables=tables)
@@ -50,7 +51,9 @@ class Listener:
                 raise
             supervisor = restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         self._address = Address(local if listen.host in _ANY else listen.host, supervisor.address[1])
-        self._session, self._channel, self._password = session, ReplicaChannel(session), account.password
+        self._session = session
+        self._channel = ReplicaChannel(session)
+        self._password = account.password
         self._end = file_position(restore.state)
 
     def point_channel(self, at: FilePosition | None) -> None:

@@ -53,7 +53,9 @@ class RestorePlanner:
         self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
     ) -> None:
         """`note`: that of a clone which this run has just made."""
-        self._restore, self._session, self._request = restore, session, request
+        self._restore = restore
+        self._session = session
+        self._request = request
         self._last = restore if request.onward is None else request.onward.last
         self._name = str(session.address)
         self._server = Destination(restore, session, request, note)
@@ -91,8 +93,11 @@ class RestorePlanner:
         return plan
 
     def _plan(self) -> RestorePlan:
-        session, state, variables = self._session, self._restore.state, self._server.variables
-        end, flavor = state.executed, session.dialect.flavor
+        session = self._session
+        state = self._restore.state
+        variables = self._server.variables
+        end = state.executed
+        flavor = session.dialect.flavor
         if end is None or flavor is not state.flavor:
             raise OperationError(
                 f"{self._name} is a {flavor} server, but the binlogs are from {state.flavor}", Reason.SETTINGS
@@ -108,7 +113,8 @@ class RestorePlanner:
         source = stored_variables(state.metadata)
         check_fixed_settings(session, variables, source, state.timestamp)
         skipped = gtids_to_skip(self._restore, session, self._request.skip, end)
-        dump, tables = None, None
+        dump = None
+        tables = None
         if self._request.onward is not None:
             dump, start, tables = self._plan_onward(self._request.onward)
         elif self._request.tables and not self._continues_clone():
@@ -123,7 +129,8 @@ class RestorePlanner:
             refuse_foreign(session, foreign)
         exact = exact_settings(variables, source)
         is_ordered = _has_one_order(start.position, self._last.state.executed or end)
-        accepts, key = self._request.accept_differences, "" if tables is None else tables.key
+        accepts = self._request.accept_differences
+        key = "" if tables is None else tables.key
         sql = dump if isinstance(dump, SqlDump) else None
         same = sql if self._server.journal is not None and self._server.journal.tables == key else None
         return RestorePlan(
@@ -164,7 +171,8 @@ class RestorePlanner:
         return chosen
 
     def _choose_by_kind(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
-        request, session = self._request, self._session
+        request = self._request
+        session = self._session
         choose = partial(
             choose_dump,
             self._restore,
@@ -198,8 +206,11 @@ class RestorePlanner:
         """Return the part of a backup to load, unless the server has it; the start of the replay; and the tables,
         unless there is only a clone, which has no parts.
         """
-        session, journal, wanted = self._session, self._server.journal, parse_patterns(self._request.tables)
-        state, reached = self._restore.state, RestoredTables.read(session)
+        session = self._session
+        journal = self._server.journal
+        wanted = parse_patterns(self._request.tables)
+        state = self._restore.state
+        reached = RestoredTables.read(session)
         is_same = reached == RestoredTables(wanted.include, str(state.position or end), tuple(skipped))
         is_filled = journal is None and not is_empty(session)
         if is_filled and reached is None:
@@ -229,7 +240,8 @@ class RestorePlanner:
 
     def _choose_dump_again(self, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
         """Choose a dump, and prefer that of an unfinished restore to any that was taken since."""
-        journal, wanted = self._server.journal, self._request.backup
+        journal = self._server.journal
+        wanted = self._request.backup
         if wanted == NO_BACKUP:
             raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
         earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
@@ -242,7 +254,8 @@ class RestorePlanner:
 
     def _system_zone(self, source: SourceVariables, start: ReplayStart, skipped: list[str]) -> str | None:
         """Return `RestorePlan.system_zone`, or refuse a server that cannot be made to convert times as the source."""
-        session, restore = self._session, self._last
+        session = self._session
+        restore = self._last
         if has_system_zone_of(session, source, restore.state.timestamp):
             return None
         if (offset := constant_offset(source)) is None:
@@ -258,7 +271,8 @@ class RestorePlanner:
 
     def _start_on_server(self, skipped: list[str], end: ExecutedSet) -> ReplayStart | None:
         """Return the start for the data that the server has, or None if a backup is to be loaded."""
-        journal, wanted = self._server.journal, self._request.backup
+        journal = self._server.journal
+        wanted = self._request.backup
         if self._request.spare or (journal is not None and journal.spare):
             self._server.check_spare(end)
             return None
@@ -296,7 +310,8 @@ class RestorePlanner:
 
     def _resumed_by_position(self, skipped: list[str]) -> ReplayStart | None:
         """Return where an unfinished replay by position continues, or None if it has to start over."""
-        session, journal = self._session, self._server.journal
+        session = self._session
+        journal = self._server.journal
         assert journal is not None
         at = resume_position(session, ReplicaChannel(session), journal)
         if at is None or journal.skipped != skipped or self._request.backup not in (None, journal.backup):

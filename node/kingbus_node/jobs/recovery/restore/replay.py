@@ -36,7 +36,9 @@ class Replay(Follower):
 
     def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Listener) -> None:
         super().__init__(session, ReplicaChannel(session))
-        self._restore, self._plan, self._listener = restore, plan, listener
+        self._restore = restore
+        self._plan = plan
+        self._listener = listener
         self._offsets: dict[str, int] = {}  # the bytes before each file
         self._total = 0
         with restore.open_reader() as reader:

@@ -82,7 +82,8 @@ def _states_at_target(
     with restore.open_reader() as reader:
         earlier: dict[EventKey, bool | None] = {}
         if None in before.values():
-            size, oldest = 0, first
+            size = 0
+            oldest = first
             with suppress(RetryLaterError):
                 for file in map(reader.file, range(first.id - 1, restore.state.oldest_file - 1, -1)[:_LOOK_BACK_FILES]):
                     tick()

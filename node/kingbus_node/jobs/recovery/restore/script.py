@@ -185,7 +185,8 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
     which the restore is served. Call this before `restore` starts serving. Raises StoreError.
     """
     restore.list_files(restore.state.file_id - _CHECKED_FILES)
-    state, end = restore.state, restore.state.executed
+    state = restore.state
+    end = restore.state.executed
     assert end is not None
     if state.metadata.by_position:
         raise RestoreError("the source had no GTIDs at the target, and a replay with SQL needs them. Use --into")
@@ -205,7 +206,8 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
         "retries": _RETRIES,
     }
     if flavor is Flavor.MARIADB:
-        at, threads = is_at(MariadbState.expect(end).position().values()), script_checks.MARIADB_THREADS
+        at = is_at(MariadbState.expect(end).position().values())
+        threads = script_checks.MARIADB_THREADS
         return _MARIADB.format(**common, domains=_mariadb_domains(restore), at=at, threads=threads)
     return _MYSQL.format(
         **common,

@@ -67,8 +67,10 @@ class _Downloads:
     """The `RemoteSegments` of one reader. It reads ahead only once the reader has gone from one object to the next."""
 
     def __init__(self, cache: ArchiveCache) -> None:
-        self.directory, self._cache = cache.directory, cache
-        self._next, self._is_sequential = 0, False
+        self.directory = cache.directory
+        self._cache = cache
+        self._next = 0
+        self._is_sequential = False
 
     def fetch(self, index: int) -> None:
         self._is_sequential |= index == self._next
@@ -148,7 +150,8 @@ class Restore:
         """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
         when the source wrote it if that was much earlier. Raises StoreError.
         """
-        arrived, written = self._last_arrival(), 1000 * self.state.timestamp
+        arrived = self._last_arrival()
+        written = 1000 * self.state.timestamp
         return (
             format_time(arrived or written)
             if arrived - written < _MAX_LAG
@@ -157,7 +160,9 @@ class Restore:
 
     def _last_arrival(self) -> int:
         """Return when the last binlog events reached the cluster, in Unix milliseconds; 0 if that is unknown."""
-        catalog, index, end = self.catalog, self.last, file_position(self.state)
+        catalog = self.catalog
+        index = self.last
+        end = file_position(self.state)
         with contextlib.suppress(ObjectError, ColdObjectError):
             if self._log.read(index).kind is not Kind.DATA:  # the last objects have only an election or a bootstrap
                 found = catalog.entries(max(1, catalog.bisect(lambda state: file_position(state) == end, 1, index) - 1))
@@ -357,7 +362,8 @@ class Restore:
 
     def _start_at_unlisted(self, log: Log, index: int) -> bool:
         """Purge `log` up to its oldest readable file from entry `index` on, if that precedes the listed files."""
-        listed, first = CatalogueReader(log.directory), log.state.metadata.reset_file or 1
+        listed = CatalogueReader(log.directory)
+        first = log.state.metadata.reset_file or 1
         if listed.first_id <= max(first, log.state.oldest_file):
             return False
         before = state_before_files(self.catalog, first, index, listed.get(listed.first_id).start_index)

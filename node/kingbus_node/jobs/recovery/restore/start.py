@@ -96,9 +96,11 @@ def _no_binlogs(
         cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
     if cold is not None:
         return NoBinlogsError(f"{name} needs older binlogs: {cold}. Or use a newer backup", position)
-    has, other = f"has {str(position) or 'no GTIDs'}", "a newer"
+    has = f"has {str(position) or 'no GTIDs'}"
+    other = "a newer"
     if isinstance(position, FilePosition):
-        has, other = f"is at {position}", "another"
+        has = f"is at {position}"
+        other = "another"
     return NoBinlogsError(
         f"{name} {has}, and the archive has no unbroken binlogs from there to the target. Use {other} backup: "
         "`kingbus archive verify` lists what can be restored",
@@ -132,7 +134,8 @@ def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], Non
             first = reader.first_entry_where(partial(_is_past, start.position))
             if first is None and restore.state.executed and not _is_past(start.position, restore.state.executed):
                 return iter(())
-            index, offset = start.file.start_index, 0
+            index = start.file.start_index
+            offset = 0
             if first is not None and first > index:
                 index = reader.state_after(first - 1).open_index or first
     return restore.events_from(index, tick, offset)
@@ -176,7 +179,8 @@ def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
         if index is None:
             return None
         earlier = reader.state_after(index - 1)
-        entry, state = reader.entry(earlier.open_index or index), MariadbState.expect(earlier.executed)
+        entry = reader.entry(earlier.open_index or index)
+        state = MariadbState.expect(earlier.executed)
     assert entry is not None
     events = Events.gather(entry.payload, entry.packets)
     for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():

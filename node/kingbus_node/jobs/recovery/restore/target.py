@@ -215,7 +215,9 @@ class TargetResolver:
             if isinstance(txn, str):
                 gap = gap or txn
             elif txn.time <= timestamp:
-                last, reset, gap = txn, None, ""
+                last = txn
+                reset = None
+                gap = ""
             elif txn.start is None:
                 reset = reset or txn
             elif gap or reset is not None:
@@ -360,7 +362,9 @@ class TargetResolver:
             changes = self._next_source(found or self._object_at(self._first))
         low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
         while (obj := self._object_at(low + step)) is not None and begins_before(obj):
-            found, low, step = obj, obj.last + 1, 2 * step
+            found = obj
+            low = obj.last + 1
+            step = 2 * step
         return self._last_where(begins_before, low, min(low + step, self._last)) or found
 
     def _next_source(self, obj: ObjectMetadata | None) -> int:
@@ -381,7 +385,8 @@ class TargetResolver:
             raise _EarlierError
         if not candidates:
             raise RestoreError(f"{wanted} was executed before the archive begins")
-        reason, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
+        reason = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs"
+        found = []
         for obj in candidates.values():
             for txn in self._transactions(max(self._first, _first_start(obj))):
                 if isinstance(txn, str):
@@ -455,7 +460,8 @@ class TargetResolver:
             middle = self._catalog.midpoint(low, high)
             obj = self._object_at(middle)
             if obj is not None and obj.first <= high and fits(obj):
-                found, low = obj, obj.last + 1
+                found = obj
+                low = obj.last + 1
             else:
                 high = (middle if obj is None else min(middle, obj.first)) - 1
         return found
@@ -487,7 +493,9 @@ class TargetResolver:
                 continue
             obj, data = found
             state = LogState.from_json(obj.snapshot)
-            at, metadata, file = 0, state.metadata, "" if state.file is None else state.file.name
+            at = 0
+            metadata = state.metadata
+            file = "" if state.file is None else state.file.name
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
@@ -511,7 +519,8 @@ class TargetResolver:
     ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
-        starts, arrived = event_starts(entry, events).tolist(), 1000 * arrival_time(obj, last.index)
+        starts = event_starts(entry, events).tolist()
+        arrived = 1000 * arrival_time(obj, last.index)
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
@@ -552,7 +561,8 @@ class TargetResolver:
         events = Events.gather(entry.payload, entry.packets)
         packet = int(events.packet[row])
         end = int(entry.packets[packet]) & OFFSET_MASK
-        payload, packets = bytes(memoryview(entry.payload)[:end]), entry.packets[:packet]
+        payload = bytes(memoryview(entry.payload)[:end])
+        packets = entry.packets[:packet]
         kept = Events.gather(payload, packets)
         checksum = ChecksumAlgorithm.CRC32 if has_checksum else ChecksumAlgorithm.NONE
         found = TransactionTracker(self._flavor, checksum).feed(payload, kept)
@@ -586,12 +596,15 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
             return parse_single_gtid(Flavor.MYSQL, target.gtid)[1](change.since.executed)
         return bool(target.gtid or target.position) and change.since.executed >= executed
 
-    unlogged, known, latest = state.unlogged, imports_in(state.metadata), GtidSet()
+    unlogged = state.unlogged
+    known = imports_in(state.metadata)
+    latest = GtidSet()
     for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
         if change.history != state.metadata.reset_file:
             continue
         if not is_after_target(change):
-            unlogged, latest = unlogged - (change.before - change.after), change.after
+            unlogged = unlogged - (change.before - change.after)
+            latest = change.after
         elif change in known:
             unlogged -= change.after - change.before
     return Metadata.unlogged.to(str((unlogged | latest) - executed))

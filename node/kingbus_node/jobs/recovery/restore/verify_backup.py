@@ -72,7 +72,8 @@ def verify_backup(
     OperationError, ConfigError, StoreError and OSError.
     """
     free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
-    config, observer = context.archive_config, context.observer
+    config = context.archive_config
+    observer = context.observer
     logins = [context.login, *map(Login.read, filter(None, [request.source_defaults_file]))]
     with workspace("verify", request.cache_dir, request.server, request.listen) as directory:
         catalog = context.open_archive()
@@ -103,7 +104,8 @@ class _Verifier:
         connections: int,
     ) -> None:
         """Check the server as a restore does. `managed`: the cluster's own servers."""
-        self._chain, self._session = chain, session
+        self._chain = chain
+        self._session = session
         self._store = BackupStore(chain.restore.catalog.bucket, chain.restore.catalog.keys)
         self._into = RestoreInto(chain.restore, session)
         self._report = FillReport(origin=chain.first.id)
@@ -124,7 +126,8 @@ class _Verifier:
         """Verify the chain, and record the result in the archive, if the account may write there. A failure of the
         backups or the binlogs is a result. An interruption or a lost server is raised, and is not recorded.
         """
-        notes, problem = list[str](), ""
+        notes = list[str]()
+        problem = ""
         try:
             notes = self._into.run(self.plan, serve, listen, directory, self._compare_at_target)
             is_equal = self._report.proof is Proof.EQUAL
@@ -151,7 +154,8 @@ class _Verifier:
         return result
 
     def _compare_at_target(self) -> None:
-        session, last = self._session, self._chain.last
+        session = self._session
+        last = self._chain.last
         self._is_loaded, self._report = True, FillReport.read(session)
         kept = [*self._report.kept_accounts, *self._keep_login()]
         if not last.has_fingerprints:
@@ -202,7 +206,8 @@ class _Verifier:
         return f"after the {'replay' if self._is_loaded else 'load'}, {summarize(error.differences, _SHOWN)}"
 
     def _record(self, outcome: VerificationOutcome, problem: str) -> VerificationRecord:
-        now, chain = time.time(), self._chain
+        now = time.time()
+        chain = self._chain
         return VerificationRecord(
             id=new_backup_id(now),
             backup=chain.first.id,

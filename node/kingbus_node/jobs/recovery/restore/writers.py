@@ -23,7 +23,8 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
     Unreadable objects are left out, as no server can get them. So is a MySQL server's former id, if it was never a
     source under it: the dump itself refuses that one. Raises BucketError.
     """
-    ids, uuids = {own_id}, set()
+    ids = {own_id}
+    uuids = set()
     for earlier in _one_state_per_source(catalog, state):
         if (source := earlier.metadata.source).server_id:
             ids.add(source.server_id)

@@ -50,7 +50,8 @@ class AffectedTables:
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> Self:
-        tables, doubt = stored["tables"], stored["doubt"]
+        tables = stored["tables"]
+        doubt = stored["doubt"]
         return cls(
             None if tables is None else frozenset(TableName(*name) for name in tables),
             Doubt(Obstacle(doubt[0]), doubt[1]) if doubt else None,

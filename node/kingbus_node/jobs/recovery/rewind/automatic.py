@@ -91,7 +91,9 @@ class RewindChild:
     """The process's `Child`."""
 
     def __init__(self, task: RewindTask, core: ControlSocket) -> None:
-        self._task, self._core, self._leader = task, core, _CoreClient(core)
+        self._task = task
+        self._core = core
+        self._leader = _CoreClient(core)
         core.serve({Child: self})
 
     def run(self) -> int:
@@ -129,7 +131,8 @@ class RewindChild:
             self.stop()
 
     def _attempt(self) -> RejoinDecision | None:
-        task, login = self._task, replace(Login.of_node(self._task.admin), tag=self._task.tag)
+        task = self._task
+        login = replace(Login.of_node(self._task.admin), tag=self._task.tag)
         with contextlib.closing(DbaSession(login, task.server, _LogObserver(task), job=Job.INSPECT)) as session:
             # Some are needed only after the undo, when it would be too late to stop.
             if missing := session.grants.missing(rewind_privileges(session.dialect)):

@@ -66,10 +66,14 @@ class DiscardedData:
     """
 
     def __init__(self, context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> None:
-        self._context, self._session, self._cluster, self._options = context, session, cluster, options
+        self._context = context
+        self._session = session
+        self._cluster = cluster
+        self._options = options
         self._source_login = source_login(session, options)
         # In this order, a table that the source drops meanwhile is dropped by a transaction beyond these GTIDs.
-        self._gtids, self._own = read_gtids(session), _read_contents(session)
+        self._gtids = read_gtids(session)
+        self._own = _read_contents(session)
         kept, self._source_error = self._read_source()
         cluster.refresh()
         self._databases = [name for name in self._own if name not in kept]
@@ -92,7 +96,8 @@ class DiscardedData:
 
     def announce(self) -> None:
         """Name the databases and tables that the source lacks."""
-        note, address = self._session.observer.note, self._session.address
+        note = self._session.observer.note
+        address = self._session.address
         if not (self._databases or self._tables):
             return
         if self._source_error:

@@ -80,7 +80,8 @@ class Errant:
 def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, locate: Locate) -> Iterator[Errant]:
     """Yield the errant transactions of the server that `status` describes. Raises ServerError and OSError."""
     with tempfile.TemporaryFile() as spool:
-        reader, problem = _Reader(session, status, log, spool), None
+        reader = _Reader(session, status, log, spool)
+        problem = None
         try:
             reader.read(locate)
         except CannotUndoError as error:
@@ -131,7 +132,10 @@ class _Reader:
     """Writes the whole errant transactions to `spool`, each file's after its FORMAT_DESCRIPTION."""
 
     def __init__(self, session: DbaSession, status: PolledServer, log: LogHistory, spool: IO[bytes]) -> None:
-        self._session, self._status, self._log, self._spool = session, status, log, spool
+        self._session = session
+        self._status = status
+        self._log = log
+        self._spool = spool
         self._wanted = log.errant(status.gtids.executed)
         self._found = executed_set(session.dialect.flavor)
         self._whole = 0  # the length of the spool without an open transaction
@@ -205,7 +209,8 @@ class _Reader:
                         raise
                 finally:
                     self._drop_open_transaction()
-            position, expected = FIRST_POSITION, ""
+            position = FIRST_POSITION
+            expected = ""
 
     def _has_reached_end(self, file: _File) -> bool:
         """Return whether all that follows in a file is the torn tail that MariaDB leaves after a crash."""
@@ -226,7 +231,9 @@ class _Reader:
         self._spool.seek(self._whole)
 
     def _read_file(self, file: _File, position: int, expected: str) -> None:
-        tracker, is_errant, done = TransactionTracker(self._session.dialect.flavor), False, position
+        tracker = TransactionTracker(self._session.dialect.flavor)
+        is_errant = False
+        done = position
         self._last = None
         with closing(self._blocks(file.name, position)) as blocks:
             for block in blocks:
@@ -277,7 +284,8 @@ class _Reader:
 
     def _blocks(self, name: str, position: int) -> Generator[_Block]:
         """Yield the events of one file: its FORMAT_DESCRIPTION, and then those from `position`."""
-        session, has_begun = self._session, False
+        session = self._session
+        has_begun = False
         connection = session.login.connect(session.address)
         with short_dump(connection, FilePosition(name, position), timeout=QUERY_TIMEOUT, tick=session.tick) as dump:
             for buffer, packets in dump.blocks():
@@ -285,7 +293,8 @@ class _Reader:
                 # The sender announces each file with a ROTATE.
                 rotates = events.packet[events.type == EventType.ROTATE].tolist()
                 first = 0 if has_begun else rotates.pop(0) + 1
-                own, has_begun = packets[first : rotates[0] if rotates else None], True
+                own = packets[first : rotates[0] if rotates else None]
+                has_begun = True
                 if len(own):
                     yield _Block(buffer, own, Events.gather(buffer, own))
                 if rotates:

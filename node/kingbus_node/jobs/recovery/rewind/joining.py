@@ -34,9 +34,13 @@ class Joiner:
     """
 
     def __init__(self, server: ReturningServer, account: ReplicationAccount | None) -> None:
-        self._server, self._account = server, account
-        self._session, self._leader, self._cluster = server.session, server.leader, server.cluster
-        self._observer, self._address = server.session.observer, server.address
+        self._server = server
+        self._account = account
+        self._session = server.session
+        self._leader = server.leader
+        self._cluster = server.cluster
+        self._observer = server.session.observer
+        self._address = server.address
         self.lag = 0.0  # see `catch_up`
         if account is not None:
             check_account(self._session, self._cluster, account)
@@ -73,7 +77,9 @@ class Joiner:
 
     def _check_lost_writes(self, lost: ExecutedSet, phase: RejoinPhase) -> None:
         """Raise CannotUndoError unless the server's data is from just before the `lost` transactions."""
-        server, session, status = self._server, self._session, self._server.status
+        server = self._server
+        session = self._session
+        status = self._server.status
         is_untouched = phase is RejoinPhase.NOT_STARTED  # later on, an earlier run has checked it or replaced its data
         if status.upstream is not None or (
             is_untouched and server.log.may_have_skipped(status.gtids, lost, self._leader.locate)
@@ -100,7 +106,8 @@ class Joiner:
 
     def _lost_writes(self, kept: ServerGtids, progress: RejoinProgress) -> ExecutedSet:
         """Return the transactions with the server's own server_id that it lacks."""
-        own, comparison = progress.own_identity(self._server.status.identity), self._server.log.compare(kept)
+        own = progress.own_identity(self._server.status.identity)
+        comparison = self._server.log.compare(kept)
         lost = comparison.lost_own_writes(own)
         # The source with that server_id may have had another server_uuid.
         known = source_identities(self._cluster.state).get(str(own.server_id), "")
@@ -132,7 +139,8 @@ class Joiner:
         session.perform(self._hand_over, self._server.managed.unfence)
 
     def _set_gtids(self, kept: ServerGtids, progress: RejoinProgress) -> RejoinProgress:
-        dialect, progress = self._session.dialect, progress.with_gtids()
+        dialect = self._session.dialect
+        progress = progress.with_gtids()
         self._observer.step(f"Set the GTIDs of {self._address}, which deletes its binlogs")
         self._server.end_dumps()
         self._server.write(
@@ -144,7 +152,8 @@ class Joiner:
         return progress
 
     def _change_server_id(self, progress: RejoinProgress) -> RejoinProgress:
-        server, session = self._server, self._session
+        server = self._server
+        session = self._session
         if progress.phase is RejoinPhase.NOT_STARTED:
             server.isolate()
         other_id = unique_server_id(session, self._cluster)
@@ -155,7 +164,8 @@ class Joiner:
         return progress
 
     def _attach(self) -> None:
-        session, managed = self._session, self._server.managed
+        session = self._session
+        managed = self._server.managed
         if self._account is None:
             self._observer.step(f"Let the leader point {self._address} at the cluster")
             session.perform(lambda: self._leader.rejoin(provisioning=True), self._show_leader_statements)
@@ -172,7 +182,9 @@ class Joiner:
         self._session.run(*self._server.check.statements)
 
     def _restore_server_id(self, progress: RejoinProgress) -> None:
-        session, managed, record = self._session, self._server.managed, progress.record
+        session = self._session
+        managed = self._server.managed
+        record = progress.record
         self._observer.step(f"Return to server_id {record.server_id}, whose transactions it now has")
         managed.stop_replication()
         change(session, {"server_id": record.server_id})

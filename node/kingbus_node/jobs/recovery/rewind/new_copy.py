@@ -27,8 +27,11 @@ class NewCopy:
     """The copy that the options choose. `report` is that of its comparison, once the server has caught up."""
 
     def __init__(self, context: JobContext, server: ReturningServer, options: FillOptions) -> None:
-        self._context, self._server, self._options = context, server, options
-        self._session, self._cluster = server.session, server.cluster
+        self._context = context
+        self._server = server
+        self._options = options
+        self._session = server.session
+        self._cluster = server.cluster
         self.origin = str(options.backup or options.donor or "")  # '' for any
         self.report = FillReport()
 
@@ -49,7 +52,8 @@ class NewCopy:
         """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
         copy, which a dry run does not know.
         """
-        position, file = self._replica().rebuild(before_changes), self._options.source_defaults_file
+        position = self._replica().rebuild(before_changes)
+        file = self._options.source_defaults_file
         if position is not None and file is not None:
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()

@@ -77,7 +77,9 @@ def refuse_if_unjoinable(session: DbaSession, cluster: ClusterView) -> None:
 
 
 def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
-    address, fill, logins = request.server, request.fill, read_logins(context, request.fill)
+    address = request.server
+    fill = request.fill
+    logins = read_logins(context, request.fill)
     job = Job.FILL if request.rebuild else Job.REWIND
     with closing(log_in(logins, address, context.observer, "--source-defaults-file", job)) as session:
         cluster = read_cluster(context.client, fill.nodes)
@@ -104,7 +106,8 @@ class _LeaderClient:
     """The `LeaderRequests` of a rewind, through the admin API. A refusal is an AdminError."""
 
     def __init__(self, client: AdminClient, server: Address) -> None:
-        self._client, self._server = client, str(server)
+        self._client = client
+        self._server = str(server)
 
     def check(self, identity: ServerIdentity) -> RejoinCheck:
         return self._client.check_rejoin(self._server, identity.key, identity.server_id)

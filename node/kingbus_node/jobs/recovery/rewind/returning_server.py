@@ -73,7 +73,9 @@ class ReturningServer:
                 f"server, and run `kingbus replicas add`. {HOW_TO_TURN_GTIDS_ON}",
                 Reason.POSITION,
             )
-        self.session, self.leader, self.cluster = session, leader, cluster
+        self.session = session
+        self.leader = leader
+        self.cluster = cluster
         self.address = session.address
         self._accounts: frozenset[str] = frozenset()
         self.inspect()  # before the lock, which would block the promotion of a server that is refused
@@ -126,7 +128,9 @@ class ReturningServer:
         return bool(self.errant.written_by(name))
 
     def _role(self) -> str:
-        status, gtids, upstream = self.status, self.status.gtids, self.status.upstream
+        status = self.status
+        gtids = self.status.gtids
+        upstream = self.status.upstream
         if status.other_readers and not self.session.wait_until(
             lambda: not self.managed.poll().other_readers, _READER_WAIT
         ):
@@ -167,7 +171,8 @@ class ReturningServer:
         """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees.
         Raises FencePassed, and leaves semi-sync on, if applications keep using the server.
         """
-        status, managed = self.status, self.managed
+        status = self.status
+        managed = self.managed
         if not status.commits_waiting:
             is_replica = status.upstream is not None and not (status.access.is_fenced and status.semi_sync.is_enabled)
             if is_replica or not self.check.was_source:
@@ -225,9 +230,12 @@ class ReturningServer:
         """Stop all that writes to the server, and update `status`. If the block fails, start it again. Also do so, and
         raise OperationError, if the server has gained errant transactions.
         """
-        session, status, managed = self.session, self.status, self.managed
+        session = self.session
+        status = self.status
+        managed = self.managed
         session.observer.step(f"Stop all writes on {self.address}")
-        variables, channel = session.variables(), self._applying_channel()
+        variables = session.variables()
+        channel = self._applying_channel()
         must_fence = fence and not status.access.is_fenced
         try:
             if must_fence:

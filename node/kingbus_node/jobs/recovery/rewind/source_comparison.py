@@ -54,8 +54,11 @@ class SourceComparison:
     """
 
     def __init__(self, server: ReturningServer, login: Login, *, accept_differences: bool) -> None:
-        self._session, self._address, self._accepts = server.session, server.address, accept_differences
-        self._source, self._source_name = Endpoint(login, server.cluster.source), server.cluster.source_identity.name
+        self._session = server.session
+        self._address = server.address
+        self._accepts = accept_differences
+        self._source = Endpoint(login, server.cluster.source)
+        self._source_name = server.cluster.source_identity.name
         self.report = FillReport(origin=str(self._source.address))
         self.problem = ""  # why the server was left with the mark that it is not compared
 

@@ -70,8 +70,13 @@ class RejoinRun:
         directory: Path,
         keep: Callable[[Path, RejoinResult], str] = lambda path, _: str(path),
     ) -> None:
-        self._server, self._joiner, self._directory, self._keep = server, Joiner(server, account), directory, keep
-        self._session, self._observer, self._address = server.session, server.session.observer, server.address
+        self._server = server
+        self._joiner = Joiner(server, account)
+        self._directory = directory
+        self._keep = keep
+        self._session = server.session
+        self._observer = server.session.observer
+        self._address = server.address
         self.result = RejoinResult()
 
     @property
@@ -83,7 +88,8 @@ class RejoinRun:
 
     def rewind(self, comparison: SourceComparison) -> None:
         """Undo the server's errant transactions, if it has any, rejoin, and compare. Also raises CannotUndoError."""
-        server, joiner = self._server, self._joiner
+        server = self._server
+        joiner = self._joiner
         progress = RejoinProgress.of(RejoinRecord.read(self._session, Command.REWIND))
         if progress.phase is RejoinPhase.NOT_STARTED and not server.shares_history and not is_empty(self._session):
             raise CannotUndoError(
@@ -143,7 +149,9 @@ class RejoinRun:
         """Stop all writes, run the checks that need that, and save the errant transactions. Return the tables that are
         to be compared.
         """
-        server, executed, affected = self._server, self._server.status.gtids.executed, undo.affected
+        server = self._server
+        executed = self._server.status.gtids.executed
+        affected = undo.affected
         with server.paused():
             self._check_undo()  # a replica may have prepared an XA transaction meanwhile
             if undo.rows and not (errant.are_last and is_same(server.status.gtids.executed, executed)):
@@ -183,7 +191,8 @@ class RejoinRun:
 
     def rebuild(self, copy: NewCopy) -> None:
         """Replace the server's data, and rejoin."""
-        server, command = self._server, unfinished_command(self._session)
+        server = self._server
+        command = unfinished_command(self._session)
         record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None
         earlier = RejoinProgress.of(record, command)
         if earlier.has_copy(copy.origin) and not (server.errant or self._has_applier_error() or copy.is_rejected()):
@@ -244,8 +253,10 @@ class RejoinRun:
 
     def _recorded_gtids(self, record: RejoinRecord) -> ServerGtids:
         """Return the GTIDs that the server is to get. Raises CannotUndoError if its data may have changed since."""
-        gtids, flavor = self._server.status.gtids, self._session.dialect.flavor
-        before, kept = executed_from_json(flavor, record.before), executed_from_json(flavor, record.executed or "")
+        gtids = self._server.status.gtids
+        flavor = self._session.dialect.flavor
+        before = executed_from_json(flavor, record.before)
+        kept = executed_from_json(flavor, record.executed or "")
         is_unchanged = not gtids.executed or is_same(gtids.executed, before) or is_same(gtids.executed, kept)
         if not is_unchanged and not self._has_gained_no_data(before, kept):
             raise CannotUndoError(

@@ -150,7 +150,8 @@ def _parts_of(obj: ObjectMetadata, data: bytes, *, start: int, is_open: bool) ->
     offsets, headers = _headers(obj, data)
     current = LogState.from_json(obj.snapshot).file
     file = "" if current is None else current.name
-    is_data, flags = headers["kind"] == Kind.DATA, headers["flags"]
+    is_data = headers["kind"] == Kind.DATA
+    flags = headers["flags"]
     begins = np.flatnonzero(is_data & (flags & Flag.FIRST != 0))
     begins = begins[begins >= start - obj.first]
     first = 0 if is_open else int(begins[0]) if len(begins) else len(offsets)
@@ -172,7 +173,9 @@ def _parts_of(obj: ObjectMetadata, data: bytes, *, start: int, is_open: bool) ->
 
 def _headers(obj: ObjectMetadata, data: bytes) -> tuple[Ints, npt.NDArray[np.void]]:
     """Return the offsets and headers of an object's entries. Raises ObjectError."""
-    unpack, at, found = _LENGTHS.unpack_from, 0, []
+    unpack = _LENGTHS.unpack_from
+    at = 0
+    found = []
     with suppress(struct.error):
         for _ in range(obj.first, obj.last + 1):
             meta, packets, payload = unpack(data, at)

@@ -58,7 +58,8 @@ class ServedBinlogs:
                 yield Gap(f"before or in {file.name}, {file.gap}", is_placed=False)
             self._error = ""
             yield Run(file.name, position, self._download(file.name, position))
-            position, failures = FIRST_POSITION, failures + 1 if self._error else 0
+            position = FIRST_POSITION
+            failures = failures + 1 if self._error else 0
             if failures == _MAX_FAILURES:
                 raise OperationError(
                     f"cannot read {file.name} or the files before it, so the search stopped there: {self._error}"

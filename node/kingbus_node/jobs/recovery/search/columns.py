@@ -29,7 +29,8 @@ class ColumnFilter:
     """Methods raise what `ColumnNames` does."""
 
     def __init__(self, patterns: Sequence[ColumnPattern], source: ColumnNames) -> None:
-        self._patterns, self._source = patterns, source
+        self._patterns = patterns
+        self._source = source
         self._tried: set[ColumnPattern] = set()
         self._matched: set[ColumnPattern] = set()
         self._find = lru_cache(256)(self._match)

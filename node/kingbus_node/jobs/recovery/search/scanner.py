@@ -97,7 +97,8 @@ class Scanner:
         """`watch` is shown the statements of all transactions, matching or not. It may miss BEGIN and COMMIT."""
         self.scanned = 0  # bytes
         self.last: FilePosition | None = None  # where the last transaction starts that was read
-        self._watch, self._columns = watch, columns
+        self._watch = watch
+        self._columns = columns
         self._criteria = criteria
         self._spool = spool
         self._skipped = _WITHOUT_CHANGES | {code for code, kind in ROW_EVENTS.items() if kind not in criteria.kinds}
@@ -142,11 +143,15 @@ class Scanner:
         yield from self._take_results()
 
     def _start(self, file: str) -> None:
-        self._file, self._trailer, self._txn = file, None, None
+        self._file = file
+        self._trailer = None
+        self._txn = None
 
     def _scan_block(self, block: EventBlock, position: int) -> Generator[Match | Gap | Note | CommitTime, None, int]:
         """Scan a block that starts at about `position`, and return that position as the events have corrected it."""
-        data, first, last = block.data, True, None
+        data = block.data
+        first = True
+        last = None
         for start, end in self._interesting(block, self._trailer):
             if data[start + 4] not in _GTIDS:
                 self._handle(data[start : end - (self._trailer or 0)])
@@ -175,7 +180,8 @@ class Scanner:
         if len(block.bounds) <= _FEW_EVENTS:
             return block.spans()
         bounds = np.asarray(block.bounds, np.int64)
-        starts, ends = bounds[:-1], bounds[1:]
+        starts = bounds[:-1]
+        ends = bounds[1:]
         roles = self._roles[np.frombuffer(block.data, np.uint8)[starts + 4]]
         gtids = np.flatnonzero(roles == _GTID)
         if trailer is None:
@@ -213,7 +219,8 @@ class Scanner:
 
     def _handle(self, event: bytes) -> None:
         """Take in an event without its checksum, other than a GTID event."""
-        code, txn = event[4], self._txn
+        code = event[4]
+        txn = self._txn
         if code == _INCIDENT:
             reason = parse_incident(_resized(event), False)
             self._results.append(Gap(f"the source could not log some changes, and wrote an incident: {reason}"))
@@ -238,7 +245,8 @@ class Scanner:
             txn.xid = (prepare.gtrid.hex(), prepare.bqual.hex(), prepare.format_id)
 
     def _handle_large(self, event: LargeEvent, trailer: int) -> None:
-        code, size = event.head[4], event.size - trailer
+        code = event.head[4]
+        size = event.size - trailer
         reader = Reader(event.reader.chunks(size))
         if code in self._skipped:
             return
@@ -296,7 +304,8 @@ class Scanner:
 
     def _handle_rows(self, txn: _Transaction, event: bytes, size: int, large: Reader | None) -> None:
         """Count a row event. If it is `large`, `event` is only its start."""
-        table, kind = txn.tables.get(event[TABLE_ID]), ROW_EVENTS[event[4]]
+        table = txn.tables.get(event[TABLE_ID])
+        kind = ROW_EVENTS[event[4]]
         if table is None:
             return
         change = self._change(txn, table.name, kind)
@@ -384,7 +393,8 @@ class Scanner:
 def _count_changed(change: Change, table: TableMap, event: Reader) -> int:
     """Count the updates of `change.columns`, or note that those are unknown."""
     if change.columns is None:
-        change.rows, change.note = None, "cannot tell which columns have changed: the table may have been altered since"
+        change.rows = None
+        change.note = "cannot tell which columns have changed: the table may have been altered since"
     if not change.columns:
         return 0
     return sum(changes_columns(row, change.columns) for row in read_rows(table, event, MAX_COMPARED))

@@ -28,7 +28,8 @@ class Search:
         tick: Callable[[], None] = lambda: None,
     ) -> None:
         """With a `spool`, the events of each match are in it until the next result is requested."""
-        self._criteria, self._tick = criteria, tick
+        self._criteria = criteria
+        self._tick = tick
         self._scanner = Scanner(criteria, spool, watch, columns)
         self.first: int | None = None
         self.last: int | None = None
@@ -40,7 +41,8 @@ class Search:
 
     def run(self, binlogs: Iterable[Run | Gap]) -> Iterator[Match | Gap | Note]:
         """Yield the matches in the order of the log, and the gaps that may lie in the range."""
-        since, until = self._criteria.since, self._criteria.until
+        since = self._criteria.since
+        until = self._criteria.until
         gaps: list[Gap] = []  # held back until the next transaction shows whether they end before the range
         late = 0  # consecutive sampled times that are well beyond the range; a single one may be from SET TIMESTAMP
         for part in binlogs:

@@ -57,7 +57,8 @@ def with_advice(
         where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
         advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
     else:
-        command, advice = _restore(origins[0], tables), "To get the old rows from a backup, on a spare server"
+        command = _restore(origins[0], tables)
+        advice = "To get the old rows from a backup, on a spare server"
     return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
 
 

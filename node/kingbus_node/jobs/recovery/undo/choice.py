@@ -101,7 +101,8 @@ class Choice:
 
         named = {name for pattern in (*self.columns, *self.kept) for name in tables_with(pattern)}
         for part in mistake.parts:
-            counts, kinds = part.origin.transaction.counts, self.kinds_in(part)
+            counts = part.origin.transaction.counts
+            kinds = self.kinds_in(part)
             if part.left and part.columns is not None:
                 self._check_difference(part, has_column=part.table in named)
             if (self.columns and part.table not in named) or not any(counts[part.table, kind] for kind in kinds):
@@ -169,9 +170,12 @@ class ChosenChanges(Mistake):
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
         """Also tell the tables which columns are kept."""
         super().__init__()
-        self.origins, self.largest_row, self.savepoints = whole.origins, whole.largest_row, whole.savepoints
+        self.origins = whole.origins
+        self.largest_row = whole.largest_row
+        self.savepoints = whole.savepoints
         self.undone_before = 0  # the chosen changes that runs with a choice have undone or skipped
-        self._complete, self._tables_by_name = whole, tables
+        self._complete = whole
+        self._tables_by_name = tables
         self._counts: Counter[tuple[TableName, ChangeKind]] = Counter()
         self._scopes: dict[tuple[TableName, tuple[int | None, ...]], dict[int, int]] = {}
         self._offsets: list[int] = []
@@ -182,11 +186,13 @@ class ChosenChanges(Mistake):
         self._parts: list[Part] = []
         for part in whole.parts:
             if not part.left:
-                counts, kinds = part.origin.transaction.counts, frozenset(ChangeKind) - choice.kinds_in(part)
+                counts = part.origin.transaction.counts
+                kinds = frozenset(ChangeKind) - choice.kinds_in(part)
                 self.left_out += Counter({(part.table, kind): counts[part.table, kind] for kind in sorted(kinds)})
                 continue
             for shape in [share.shape for share in part.shares] if _differs_by_shape(part) else [None]:
-                scope, self._numbers[part, shape] = self._scope(part, choice.kinds_in(part, shape)), len(self._parts)
+                scope = self._scope(part, choice.kinds_in(part, shape))
+                self._numbers[part, shape] = len(self._parts)
                 self._parts.append(Part(part.origin, part.table, columns=part.columns, scope=scope, shape=shape))
 
     def _number(self, piece: Piece) -> int:
@@ -204,7 +210,8 @@ class ChosenChanges(Mistake):
 
     def _column_scopes(self, part: Part) -> dict[int, int]:
         """Return the scope of each column that a part has logged, by its present position."""
-        key, plain = (part.table, part.sources), self._tables_by_name[part.table].plain
+        key = (part.table, part.sources)
+        plain = self._tables_by_name[part.table].plain
         if key not in self._scopes:
             logged = {at: part.sources[at] if part.sources else at for at in plain}
             self._scopes[key] = {at: column_scope(old) for at, old in logged.items() if old is not None}
@@ -234,7 +241,8 @@ class ChosenChanges(Mistake):
         return Counter(dict(reversed(self._counts.items())))
 
     def _pieces(self) -> Iterator[tuple[Piece, int]]:
-        maps, step = list(self.maps), self._counts.total()
+        maps = list(self.maps)
+        step = self._counts.total()
         for offset in self._offsets:
             self._file.seek(offset)
             for part, row, size, number, *fields in pickle.load(self._file):  # noqa: S301 - our own file
@@ -245,7 +253,8 @@ class ChosenChanges(Mistake):
     def _narrow(self, pieces: Sequence[Piece]) -> Iterator[Piece]:
         updates: dict[tuple[MappedTable, _Columns], list[Piece]] = defaultdict(list)
         for piece, done in chain.from_iterable(map(_split_by_progress, pieces)):
-            scope, kind = self._parts[self._number(piece)].scope, piece.run.kind
+            scope = self._parts[self._number(piece)].scope
+            kind = piece.run.kind
             if scope == WHOLE and not done:
                 yield piece
             elif kind is ChangeKind.UPDATE and scope & ~(INSERTS | DELETES):
@@ -265,7 +274,8 @@ class ChosenChanges(Mistake):
     def _narrow_updates(self, pieces: Sequence[Piece], columns: _Columns) -> Iterator[Piece]:
         table = self._tables_by_name[pieces[0].part.table]
         table.is_narrowed |= bool(columns.done)
-        updates, restored = _Updates(table, pieces), columns.chosen | columns.done
+        updates = _Updates(table, pieces)
+        restored = columns.chosen | columns.done
         is_left = updates.change(columns.chosen - columns.done)
         self.undone_before += int((updates.change(columns.chosen) & ~is_left).sum())
         if not is_left.any():
@@ -273,8 +283,10 @@ class ChosenChanges(Mistake):
         for _, inputs in table.formulas:
             if (is_left & updates.change(inputs & restored) & updates.change(inputs - restored)).any():
                 table.mixed |= inputs - restored
-        before, after = updates.undone_in(restored), updates.undone_in(columns.done)
-        start, flags = 0, is_left.tolist()
+        before = updates.undone_in(restored)
+        after = updates.undone_in(columns.done)
+        start = 0
+        flags = is_left.tolist()
         for part, row, step, run in pieces:
             first = start
             for is_wanted, alike in groupby(flags[first : first + run.rows]):
@@ -299,7 +311,8 @@ def _shape_of(piece: Piece) -> StatementShape:
 
 def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     """Cut a piece where earlier runs have stopped, and yield each portion with the scope that is done in it."""
-    records, rows = list(piece.part.left_in.items()), piece.run.rows
+    records = list(piece.part.left_in.items())
+    rows = piece.run.rows
     for share in piece.part.shares:
         if share.shape is _shape_of(piece):
             records += [*share.left_in.items(), (WHOLE, share.left)]
@@ -318,7 +331,8 @@ class _Updates:
     """Updates of one table, column by column."""
 
     def __init__(self, table: UndoTable, pieces: Sequence[Piece]) -> None:
-        self._mapped, self._inputs = pieces[0].run.table, dict(table.formulas)
+        self._mapped = pieces[0].run.table
+        self._inputs = dict(table.formulas)
         self._after = [image for piece in pieces for image in piece.run.after or ()]
         before = [image for piece in pieces for image in piece.run.before or ()]
         self._both = ImageColumns(self._mapped, self._after + before)

@@ -28,7 +28,8 @@ class SourceColumns:
 
     def __init__(self, criteria: Criteria, log_in: Callable[[], Queries]) -> None:
         """`log_in` is called once, and only if the log cannot tell. It may call `read_ddl` again."""
-        self._criteria, self._server = criteria, cache(log_in)
+        self._criteria = criteria
+        self._server = cache(log_in)
         self._ddl: dict[FilePosition, Statement] = {}
         self._has_gap = False
         self._history = lru_cache(_CACHED_TABLES)(self._find_history)

@@ -21,7 +21,8 @@ from kingbus_node.jobs.recovery.undo.column_names import SourceColumns
 def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
     """Like `search_binlogs`, for criteria with columns. Also raises ServerError."""
     binlogs = open_binlogs(context, request)
-    criteria, connections = request.criteria, ExitStack()
+    criteria = request.criteria
+    connections = ExitStack()
 
     def log_in() -> Queries:
         if request.from_archive:  # which lacks the newest DDL

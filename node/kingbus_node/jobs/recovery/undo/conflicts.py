@@ -54,7 +54,8 @@ def skipped_changes(
         for piece in batch.pieces if skipped else ():
             table = tables[piece.part.table]
             for step in filter(skipped.__contains__, reversed(piece.steps)):
-                row, conflict = step - piece.step, skipped[step]
+                row = step - piece.step
+                conflict = skipped[step]
                 before, after = (
                     table.decode(piece.run.table, images[row]) if images else None
                     for images in (piece.run.before, piece.run.after)

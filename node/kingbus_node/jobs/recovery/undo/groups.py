@@ -37,7 +37,9 @@ class Group:
     """Changes of one kind to one table. An undo expects the rows `after`, and is to bring back those `before`."""
 
     def __init__(self, table: UndoTable, steps: Sequence[int], run: RowRun) -> None:
-        self.table, self.steps, self.run = table, steps, run
+        self.table = table
+        self.steps = steps
+        self.run = run
         self.before = Images(table, run.table, run.before) if run.before else None
         self.after = Images(table, run.table, run.after) if run.after else None
 
@@ -46,14 +48,17 @@ class Group:
         """The columns that an update has changed in any row; for the other kinds, all. None is generated."""
         if self.before is None or self.after is None:
             return frozenset(self.table.plain)
-        before, after = self.before.columns, self.after.columns
+        before = self.before.columns
+        after = self.after.columns
         return frozenset(position for position in self.table.plain if before.differs_from(after, position))
 
     def changes(self) -> Iterable[frozenset[int]]:
         """Return `changed` for each row."""
         if self.before is None or self.after is None or not self.changed:
             return repeat(self.changed)
-        positions, before, after = list(self.changed), self.before.columns, self.after.columns
+        positions = list(self.changed)
+        before = self.before.columns
+        after = self.after.columns
         differences = (map(ne, before.values(position), after.values(position)) for position in positions)
         return (frozenset(compress(positions, row)) for row in zip(*differences, strict=True))
 

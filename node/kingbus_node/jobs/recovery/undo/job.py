@@ -32,7 +32,8 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     """Take transactions back on the source. A refusal or a conflict is in the result, beside the rows that were undone
     before it. Raises OperationError, AdminError, ServerError and OSError.
     """
-    login, cluster = context.login, read_cluster(context.client)
+    login = context.login
+    cluster = read_cluster(context.client)
     gtids, places = (WantedSet(""), []) if request.search else _parse(request.transactions, cluster.flavor)
     with closing(_log_in(login, request.source or cluster.source, context.observer)) as session:
         undo = UndoRun(context, request, session, cluster)

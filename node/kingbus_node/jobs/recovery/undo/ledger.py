@@ -205,7 +205,8 @@ class Ledger:
         """Judge the values that are in doubt, unique ones first. Yield after each."""
         while doubt := self._db.execute("SELECT rule, value FROM doubts ORDER BY rule, value LIMIT 1").fetchone():
             self._db.execute("DELETE FROM doubts WHERE rule = ? AND value = ?", doubt)
-            rule, moves = self._rules[doubt[0]], self.moves(*doubt)
+            rule = self._rules[doubt[0]]
+            moves = self.moves(*doubt)
             counts = Counter(
                 dict(self._db.execute("SELECT role, rows FROM counts WHERE rule = ? AND value = ?", doubt))
             )

@@ -35,7 +35,8 @@ class ClusterLog(ServedBinlogs):
 
     def __init__(self, context: JobContext, cluster: ClusterView) -> None:
         super().__init__(context.client)
-        self._context, self._cluster = context, cluster
+        self._context = context
+        self._cluster = cluster
         self._file: _ArchivedFile | None = None  # the one that was read last
         self._is_served: dict[str, bool] = {}  # by file
 
@@ -58,7 +59,8 @@ class ClusterLog(ServedBinlogs):
         if (start := cluster.binlogs.find(gtid)) is not None:
             return start
         wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
-        executed, purged = str(cluster.executed), str(cluster.state.purged or "")
+        executed = str(cluster.executed)
+        purged = str(cluster.state.purged or "")
         if not wanted.are_outside(executed, purged) or wanted.are_outside(executed, ""):
             return None
         first = next(self._read_archive(RestoreTarget(gtid=gtid, before=True)), None)
@@ -106,7 +108,8 @@ class ClusterLog(ServedBinlogs):
         return first is not None and first.first_time is not None and first.first_time < second
 
     def _is_purged(self, place: FilePosition) -> bool:
-        file, state = place.file, self._cluster.state
+        file = place.file
+        state = self._cluster.state
         if state.oldest_file == 1 or state.file is None or place.reaches(FilePosition(state.file.name, 0)):
             return False
         if file not in self._is_served:
@@ -127,7 +130,8 @@ class ClusterLog(ServedBinlogs):
 
     def _read_archive(self, target: RestoreTarget) -> Iterator[Run | Gap]:
         """Return the archive from exactly where a restore to `target` would stop."""
-        needed, cluster = target.position or target.gtid, self._cluster
+        needed = target.position or target.gtid
+        cluster = self._cluster
         catalog = self._open(needed)
         try:
             resolver = TargetResolver(catalog, cluster.flavor, self._archive_end(), cluster.state.metadata.reset_file)
@@ -149,7 +153,8 @@ class ClusterLog(ServedBinlogs):
         if (name := next(self._cluster.binlogs.files(), None)) is None:
             yield Gap("the nodes have no binlogs", is_temporary=True)
             return
-        oldest, end = FilePosition(name, FIRST_POSITION), self._archive_end()
+        oldest = FilePosition(name, FIRST_POSITION)
+        end = self._archive_end()
         for part in archived:
             if isinstance(part, Run) and FilePosition(part.file, FIRST_POSITION).reaches(oldest):
                 break

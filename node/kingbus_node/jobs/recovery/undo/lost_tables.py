@@ -59,7 +59,8 @@ class LostTable:
 
     def create_staging(self, staged: Mapping[TableName, TableName]) -> str:
         """Return its CREATE TABLE, with the names that it and its parents have in `staged`."""
-        text, words = self.create.text, self.create.words
+        text = self.create.text
+        words = self.create.words
         for at in reversed([2, *(at + 1 for at, word in enumerate(words) if word == "references")]):
             named = words[at : at + 3 : 2] if words[at + 1] == "." else [words[at]]
             table = TableName(*[self.name.database, *map(unquote, named)][-2:])
@@ -73,7 +74,8 @@ def read_lost_tables(spare: DbaSession, origin: Origin, names: Iterable[TableNam
     def connect() -> DumpSession:
         return DumpSession(spare.login.connect(spare.address))
 
-    lost, removal = [], origin.transaction.removal
+    lost = []
+    removal = origin.transaction.removal
     assert removal is not None
     with closing(connect()) as session:
         exact = ExactDefinitions(session, connect, spare.observer.note)

@@ -48,7 +48,10 @@ class Matches:
 
     def __init__(self, search: UndoSearch, binlogs: ServedBinlogs, session: DbaSession, cluster: ClusterView) -> None:
         self.savepoints: list[str] = []  # for each transaction of the undo
-        self._search, self._binlogs, self._session, self._cluster = search, binlogs, session, cluster
+        self._search = search
+        self._binlogs = binlogs
+        self._session = session
+        self._cluster = cluster
         self._criteria = search.criteria
         self._words = _digest(search.words)[:12]
         self._last = ""  # the digest of the last match of an earlier run
@@ -79,7 +82,8 @@ class Matches:
         """Return the command's arguments for advice, which must match the same transactions whenever it is pasted."""
         if not self._search.words:
             return list(arguments)
-        kept, words = [], iter(arguments)
+        kept = []
+        words = iter(arguments)
         for word in words:
             if word in _RANGE_OPTIONS:
                 next(words, None)
@@ -98,7 +102,10 @@ class Matches:
             self._undo = name
 
     def _collect(self) -> None:
-        criteria, session, columns, has_ended = self._criteria, self._session, None, False
+        criteria = self._criteria
+        session = self._session
+        columns = None
+        has_ended = False
         if criteria.columns:
             source = SourceColumns(criteria, lambda: session)
             source.read_ddl(self._binlogs.read(criteria.since), session.tick)

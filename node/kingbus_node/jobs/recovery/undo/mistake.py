@@ -163,16 +163,19 @@ class Mistake(TransactionReader):
 
     def drop_events(self, origin: Origin, tables: Collection[TableName]) -> None:
         """Forget a transaction's refusal and its changes to some tables, whose differences are to follow."""
-        transaction, records = origin.transaction, zip(origin.records, self.runs(origin), strict=True)
+        transaction = origin.transaction
+        records = zip(origin.records, self.runs(origin), strict=True)
         origin.records = array("Q", [offset for offset, run in records if run.table.map.name not in tables])
         origin.parts = {name: part for name, part in origin.parts.items() if name not in tables}
         transaction.maps = {mapped: None for mapped in transaction.maps if mapped.map.name not in tables}
         transaction.counts = Counter({key: rows for key, rows in transaction.counts.items() if key[0] not in tables})
-        transaction.refusal, origin.is_complete = None, True
+        transaction.refusal = None
+        origin.is_complete = True
 
     def add_difference(self, origin: Origin, run: RowRun, columns: Sequence[TableColumn]) -> None:
         """Add changes from a spare server. They precede the logged ones, so that parents return before children."""
-        transaction, name = origin.transaction, run.table.map.name
+        transaction = origin.transaction
+        name = run.table.map.name
         if not self.matches(name, origin):
             self.other_tables.add(name)
             return
@@ -185,16 +188,21 @@ class Mistake(TransactionReader):
     def batches(self, rows: int) -> Iterator[Batch]:
         """Yield the changes that are left, in batches of at most `rows`."""
         pieces: list[Piece] = []
-        room, size = rows, 0
+        room = rows
+        size = 0
         for piece, piece_size in self._pieces():
             end = piece.run.rows
             while end:
                 taken = min(room, end)
                 pieces.append(piece if taken == piece.run.rows else piece.take(end - taken, end))
-                room, end, size = room - taken, end - taken, size + piece_size * taken // piece.run.rows
+                room = room - taken
+                end = end - taken
+                size = size + piece_size * taken // piece.run.rows
                 if not room or size >= _BATCH_BYTES:
                     yield Batch(pieces)
-                    pieces, room, size = [], rows, 0
+                    pieces = []
+                    room = rows
+                    size = 0
         if pieces:
             yield Batch(pieces)
 
@@ -216,7 +224,8 @@ class Mistake(TransactionReader):
         """Add a run that starts at a row of its part to the file, and return its offset."""
         sizes = [list(map(len, images)) for images in (run.before, run.after) if images]
         self.largest_row = max(self.largest_row, sum(map(max, sizes)))
-        offset, number = self._file.seek(0, os.SEEK_END), self.maps.setdefault(run.table, len(self.maps))
+        offset = self._file.seek(0, os.SEEK_END)
+        number = self.maps.setdefault(run.table, len(self.maps))
         pickle.dump((number, row, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
         return offset
 
@@ -228,7 +237,8 @@ class Mistake(TransactionReader):
 
     def _pieces(self) -> Iterator[tuple[Piece, int]]:
         """Yield each event's changes that are left, newest first, and about how many bytes they have."""
-        maps, step = list(self.maps), sum(part.left for part in self.parts)
+        maps = list(self.maps)
+        step = sum(part.left for part in self.parts)
         for origin in reversed(self.origins):
             for offset in reversed(origin.records if any(part.left for part in origin.parts.values()) else ()):
                 row, size, run = self._load(offset, maps)
@@ -240,7 +250,11 @@ class Mistake(TransactionReader):
 
     def _read_from(self, log: ClusterLog, start: FilePosition, gtids: WantedGtids | None) -> bool:
         """Read the transaction at `start`, and the wanted ones that follow closely. Return whether it was there."""
-        position, detour, has_checksum, is_copying, has_found = start.offset, 0, False, False, False
+        position = start.offset
+        detour = 0
+        has_checksum = False
+        is_copying = False
+        has_found = False
         with closing(log.read_file(start)) as chunks:
             for event in single_events(chunks):
                 head, size = (event.head, event.size) if isinstance(event, LargeEvent) else (event, len(event))
@@ -253,7 +267,8 @@ class Mistake(TransactionReader):
                     position = end_position(head, position + size) - size
                     place = FilePosition(start.file, position)
                     if self._take(place) if gtids is None else gtids.take(head, has_checksum):
-                        has_found, detour = True, 0
+                        has_found = True
+                        detour = 0
                         is_copying = self._begin(head, place, has_checksum=has_checksum)
                 elif is_copying:
                     self.add(event)
@@ -288,8 +303,10 @@ class Mistake(TransactionReader):
             )
         self._starts.add(start)
         self.add(event)
-        transaction, committed = self.transactions[-1], application_commit_time(event, has_checksum).time
-        has_gtid, transaction.gtid = bool(transaction.gtid), transaction.gtid or str(start)
+        transaction = self.transactions[-1]
+        committed = application_commit_time(event, has_checksum).time
+        has_gtid = bool(transaction.gtid)
+        transaction.gtid = transaction.gtid or str(start)
         server_id = int.from_bytes(event[5:9], "little")
         self.origins.append(Origin(transaction, start, has_gtid, committed, server_id, event))
         return True
@@ -340,7 +357,8 @@ class Mistake(TransactionReader):
                 part.statements.append((part.rows, shape))
 
     def _add_shape(self, shape: StatementShape) -> StatementShape:
-        shape, origin = self._shapes.setdefault(shape, shape), self.origins[-1]
+        shape = self._shapes.setdefault(shape, shape)
+        origin = self.origins[-1]
         if shape.changes and shape not in origin.statements:
             origin.statements += (shape,)
         return shape

@@ -71,8 +71,12 @@ class UndoPlan:
         self.tables = tables
         self.steps = sum(part.left for part in mistake.parts)
         self.pending = self.steps  # the steps below this have yet to be carried out
-        self.writer, self._keeps_keys = writer, keeps_keys
-        self._session, self._mistake, self._constraints, self._batch_rows = session, mistake, constraints, batch_rows
+        self.writer = writer
+        self._keeps_keys = keeps_keys
+        self._session = session
+        self._mistake = mistake
+        self._constraints = constraints
+        self._batch_rows = batch_rows
         self._repeated = RepeatedKeys(())  # until `check` has found them
         self._unrecorded: dict[Part, int] = {}  # what is left of each part, if no savepoint has said so yet
         # Tracing is ten times slower. Where nothing depends on the values, one batch shows that the server is exact.
@@ -148,7 +152,8 @@ class UndoPlan:
 
     def show(self) -> None:
         """Show the SQL that has the effect of the undo."""
-        observer, address = self._session.observer, self._session.address
+        observer = self._session.observer
+        address = self._session.address
         observer.show(address, ["SET NAMES utf8mb4", SQL_SESSION])
         with closing(Ledger(self._constraints.rules)) as ledger:
             survey = self._survey(ledger, lock=False)
@@ -170,7 +175,8 @@ class UndoPlan:
             self.report("Undone", prepared.batch)
 
     def _undo(self, prepared: _Prepared, following: Overlapped[_Prepared], accept_conflicts: Callable[[], None]) -> int:
-        batch, attempts = prepared.batch, 0
+        batch = prepared.batch
+        attempts = 0
         while True:
             omitted = self.ledger.omitted(batch.steps)
             pieces = batch.without(omitted)
@@ -251,7 +257,8 @@ class UndoPlan:
         for piece in pieces:
             for row in reversed(range(piece.run.rows)):
                 single = [piece.take(row, row + 1)]
-                step, chain_ = single[0].step, self.ledger.chain_of(single[0].step)
+                step = single[0].step
+                chain_ = self.ledger.chain_of(single[0].step)
                 try:
                     if chain_ not in failed:
                         self.writer.write(self.writer.packets(single, group_pieces(single, self.tables), assignments))

@@ -40,8 +40,12 @@ class Planner:
         needs_sql: bool,
     ) -> None:
         """`staged`: the names under which dropped tables are filled. `needs_sql`: row events will not do."""
-        self._session, self._request, self._fold = session, request, fold
-        self._log, self._staged, self._needs_sql = log, staged, needs_sql
+        self._session = session
+        self._request = request
+        self._fold = fold
+        self._log = log
+        self._staged = staged
+        self._needs_sql = needs_sql
 
     @contextmanager
     def plan(self, mistake: Mistake, choice: Choice) -> Iterator[tuple[UndoPlan, Mistake, int]]:
@@ -70,7 +74,8 @@ class Planner:
             self._check_unlogged_changes(chosen, tables, keys)
             constraints = self._constraints(chosen, tables, keys)
             writer = Writer(session, inverter, tables, mistake.largest_row)
-            rows, keeps_keys = self._request.batch_rows, cache(partial(self._keeps_keys, mistake, chosen))
+            rows = self._request.batch_rows
+            keeps_keys = cache(partial(self._keeps_keys, mistake, chosen))
             with closing(UndoPlan(session, chosen, tables, constraints, writer, rows, keeps_keys)) as plan:
                 yield plan, chosen, undone_before
 
@@ -109,7 +114,8 @@ class Planner:
         for batch in mistake.batches(self._request.batch_rows):
             self._session.tick()
             for part, _, _, run in batch.pieces:
-                refuse, name = part.origin.transaction.cannot_undo, part.table
+                refuse = part.origin.transaction.cannot_undo
+                name = part.table
                 if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
                     raise refuse(
                         Obstacle.GENERATED_COLUMN,

@@ -39,7 +39,8 @@ class Unrestored:
             tick()
 
     def _count(self, group: Group, skipped: Mapping[int, object]) -> None:
-        table, is_skipped = group.table, map(skipped.__contains__, group.steps)
+        table = group.table
+        is_skipped = map(skipped.__contains__, group.steps)
         if group.run.kind is not ChangeKind.UPDATE:
             self._rows[group.run.kind] += sum(is_skipped)
             return
@@ -75,10 +76,12 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
     """Return whether a column is named like the time or the counter of a save, and the updates have advanced it."""
     assert group.before is not None
     assert group.after is not None
-    table, field = group.table, group.table.fields[position]
+    table = group.table
+    field = group.table.fields[position]
     if position in table.stamped:
         return True
-    name, is_number = field.name.lower().replace("_", ""), field.column.type in INTEGERS
+    name = field.name.lower().replace("_", "")
+    is_number = field.column.type in INTEGERS
     is_time = is_number or table.matched.definition.columns[position].type in ("datetime", "timestamp")
     is_counter = is_number and bool(_SAVE_COUNTER.fullmatch(name))
     if not is_counter and not (is_time and _SAVE_TIME.fullmatch(name)):

@@ -37,7 +37,8 @@ class RepeatedKeys:
 
     def among(self, group: Group) -> Bools:
         """Return for each change of a group whether another change has one of its keys."""
-        known, repeated = self._hashes, np.zeros(len(group.steps), np.bool_)
+        known = self._hashes
+        repeated = np.zeros(len(group.steps), np.bool_)
         for hashes in _hashes(group) if len(known) else ():
             repeated |= known[np.searchsorted(known, hashes).clip(max=len(known) - 1)] == hashes
         return repeated

@@ -17,7 +17,8 @@ class ReturnRecord:
 
     def __init__(self, mistake: Mistake, fold: Callable[[str], str]) -> None:
         self.returned: dict[LostTable, str] = {}  # with the transaction that renamed it
-        self._lost, self._fold = mistake.lost, fold
+        self._lost = mistake.lost
+        self._fold = fold
         self._own = {lost.origin.name for lost in self._lost}
         self._passed: set[str] = set()  # those of them that have been read
         self._dropped = {lost.name: lost for lost in self._lost if lost.removal.drops}

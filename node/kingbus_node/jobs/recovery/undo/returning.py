@@ -33,7 +33,9 @@ class Returning:
 
     def __init__(self, session: DbaSession, mistake: Mistake, pending: list[LostTable], choice: Choice) -> None:
         """Compare the tables with the source, and change nothing. Also raises CannotUndoError."""
-        self._session, self._mistake, self._pending = session, mistake, pending
+        self._session = session
+        self._mistake = mistake
+        self._pending = pending
         self._absent = [lost for lost in pending if lost.removal.drops and self._check_dropped(lost)]
         self.staged = {lost.name: lost.staging for lost in self._absent}
         for name in self.staged if choice.columns or choice.kept else ():  # their patterns miss a staging table
@@ -56,7 +58,9 @@ class Returning:
 
     def _check_dropped(self, lost: LostTable) -> bool:
         """Return whether a dropped table has to be created."""
-        name, was, refuse = lost.name, lost.definition, lost.origin.transaction.cannot_undo
+        name = lost.name
+        was = lost.definition
+        refuse = lost.origin.transaction.cannot_undo
         if was.kind != "BASE TABLE":
             raise refuse(Obstacle.TABLE_TYPE, f"dropped {name}, whose type was {was.kind}")
         if was.engine != "InnoDB":
@@ -111,7 +115,8 @@ class Returning:
     def describe(self) -> Iterator[str]:
         """Yield what returns besides rows, and what does not."""
         for lost in self._pending:
-            name, triggers = lost.name, lost.triggers
+            name = lost.name
+            triggers = lost.triggers
             if lost in self._absent:
                 also = f", with {len(triggers)} {'trigger' if len(triggers) == 1 else 'triggers'}" if triggers else ""
                 yield f"{name} will be created again{also}. While it is being filled, its name is {lost.staging}."
@@ -140,7 +145,8 @@ class Returning:
     @contextmanager
     def staging(self) -> Iterator[None]:
         """Run the block with the mistake's rows bound for empty staging tables. Drop those if it fails."""
-        session, databases = self._session, list[str]()
+        session = self._session
+        databases = list[str]()
         if not self.staged:
             yield
             return
@@ -197,7 +203,8 @@ def _redirect(mistake: Mistake, staged: Mapping[TableName, TableName]) -> None:
     for part in mistake.parts:
         part.table = staged.get(part.table, part.table)
     for origin in mistake.origins:
-        transaction, counts = origin.transaction, origin.transaction.counts.items()
+        transaction = origin.transaction
+        counts = origin.transaction.counts.items()
         origin.parts = {part.table: part for part in origin.parts.values()}
         transaction.maps = dict.fromkeys(map(moved, transaction.maps))
         transaction.counts = Counter({(staged.get(name, name), kind): rows for (name, kind), rows in counts})

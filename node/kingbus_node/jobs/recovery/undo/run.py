@@ -53,7 +53,10 @@ class UndoRun:
 
     def __init__(self, context: JobContext, request: UndoRequest, session: DbaSession, cluster: ClusterView) -> None:
         self.result = UndoResult(session.address)
-        self._context, self._request, self._session, self._cluster = context, request, session, cluster
+        self._context = context
+        self._request = request
+        self._session = session
+        self._cluster = cluster
         self._log = ClusterLog(context, cluster)
         self._savepoints: Sequence[str] = ()
         self._is_confirmed = False
@@ -68,13 +71,16 @@ class UndoRun:
         wait_for_log(session, self._cluster)
         if self._request.search is not None:
             matches = Matches(self._request.search, self._log, session, self._cluster)
-            places, self._savepoints = matches.find(), matches.savepoints
+            places = matches.find()
+            self._savepoints = matches.savepoints
             self._request = replace(self._request, arguments=matches.with_fixed_range(self._request.arguments))
         self._attempt(gtids, places, compares_all=False)
 
     def _attempt(self, gtids: WantedGtids, places: Sequence[FilePosition], *, compares_all: bool) -> None:
         """`compares_all`: the spare server also gives the rows that the binlog has, with their old definitions."""
-        session, request, choice = self._session, self._request, self._request.choice
+        session = self._session
+        request = self._request
+        choice = self._request.choice
         selection = Selection(
             session, request.tables, request.kept_tables, choice.kinds, with_effects=not choice.columns
         )
@@ -107,7 +113,8 @@ class UndoRun:
             wait_for_log(self._session, self._cluster)
 
     def _undo(self, mistake: Mistake) -> None:
-        session, result = self._session, self.result
+        session = self._session
+        result = self.result
         _check_events(mistake.origins)
         if not mistake.parts and not mistake.lost:
             if self._request.tables:
@@ -159,7 +166,9 @@ class UndoRun:
         returning: Returning,
         file: ConflictFile,
     ) -> None:
-        session, result, choice = self._session, self.result, self._request.choice
+        session = self._session
+        result = self.result
+        choice = self._request.choice
         members = OldMembers(self._context, session, self._log, self._fold, self._request.cache_dir)
         migrated = follow_migrations(session, mistake, migrations, members)
         planner = Planner(session, self._request, self._log, self._fold, returning.staged, needs_sql=migrated.needs_sql)
@@ -197,8 +206,11 @@ class UndoRun:
 
     def _compare_options(self, plan: UndoPlan, count_conflicts: Callable[[Sequence[str]], int]) -> list[str]:
         """Show what each way past the conflicts leaves unrestored. Return the options that are better than skipping."""
-        result, note, unrestored = self.result, self._session.observer.note, Unrestored(plan, self._session.tick)
-        harmless, options = unrestored.harmless(result.conflict_columns), []
+        result = self.result
+        note = self._session.observer.note
+        unrestored = Unrestored(plan, self._session.tick)
+        harmless = unrestored.harmless(result.conflict_columns)
+        options = []
         remaining = count_conflicts(harmless) if harmless else result.conflicts
         note("What each option would leave unrestored:")
         if remaining < result.conflicts:
@@ -212,7 +224,8 @@ class UndoRun:
 
     def _count_conflicts(self, mistake: Mistake, since: LogSince, planner: Planner, kept: Sequence[str]) -> int:
         """Check the remaining changes once more with some columns kept, and return the number of conflicts."""
-        session, choice = self._session, self._request.choice.keeping(kept)
+        session = self._session
+        choice = self._request.choice.keeping(kept)
         with suppress(OperationError):  # then the option would not help
             if self.result.rows:
                 wait_for_log(session, self._cluster)
@@ -224,7 +237,9 @@ class UndoRun:
         return self.result.conflicts
 
     def _describe(self, mistake: Mistake, returning: Returning) -> None:
-        session, origins, note = self._session, mistake.origins, self._session.observer.note
+        session = self._session
+        origins = mistake.origins
+        note = self._session.observer.note
         named = origins[0].name if len(origins) == 1 else f"{len(origins):,} transactions"
         note(f"To undo on {session.address}: {named}")
         for line in describe_counts(mistake.counts()):

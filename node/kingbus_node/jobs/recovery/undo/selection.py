@@ -37,8 +37,11 @@ class Selection:
         with_effects: bool,
     ) -> None:
         """`with_effects` is false for chosen columns: the binlog does not say which column a trigger has reacted to."""
-        self._source, self._tables, self._kept = source, tables, kept
-        self._kinds, self._with_effects = kinds if with_effects else frozenset(), with_effects
+        self._source = source
+        self._tables = tables
+        self._kept = kept
+        self._kinds = kinds if with_effects else frozenset()
+        self._with_effects = with_effects
         self._selected: dict[StatementShape, frozenset[TableKind]] = {}
         self._whole: set[str] = set()  # the transactions all of whose statements are selected
         self._effects: dict[str, set[TableName]] = {}  # by transaction, the tables that its selected changes reach
@@ -99,8 +102,10 @@ class Selection:
                 for table in _tables(shape.changes if by_type else self._selected[shape]):
                     if all(table) and self._has_triggers(table):
                         raise _inseparable(origin, f"the tables that the triggers of {table} write")
-            own, foreign = self._cascaded(selected), self._cascaded(others)
-            reached, shared = own | _tables(selected), foreign | _tables(others)
+            own = self._cascaded(selected)
+            foreign = self._cascaded(others)
+            reached = own | _tables(selected)
+            shared = foreign | _tables(others)
             for table in sorted(reached & shared & {*own, *foreign, *lacking}):
                 if not self._is_kept(table) and (by_type or not self._is_named(table)):
                     raise _inseparable(origin, str(table))
@@ -116,7 +121,8 @@ class Selection:
 
     def _split(self, origin: Origin) -> tuple[set[TableKind], set[TableKind]]:
         """Return a transaction's selected changes, and its others. A table and a type can be among both."""
-        selected, others = set[TableKind](), set[TableKind]()
+        selected = set[TableKind]()
+        others = set[TableKind]()
         for shape in origin.statements:
             if shape not in self._selected:
                 self._selected[shape] = self._select(shape, origin)
@@ -146,7 +152,8 @@ class Selection:
 
     def _cascaded(self, changes: Iterable[TableKind]) -> set[TableName]:
         """Return the tables to which the source's foreign keys may pass some changes on."""
-        waiting, found = list(changes), set[TableKind]()
+        waiting = list(changes)
+        found = set[TableKind]()
         while waiting:
             parent, kind = waiting.pop()
             for key in self._keys_to(parent) if all(parent) else ():

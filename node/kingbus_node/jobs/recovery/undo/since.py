@@ -46,7 +46,9 @@ class LogSince:
         self.undone_by = ""  # the last transaction that has undone some of it
         self.dropped_keys: dict[TableName, str] = {}  # the tables that may have lost a foreign key, and by what
         self.returns = ReturnRecord(mistake, fold)
-        self._origins, self._binlogs, self._fold = mistake.origins, binlogs, fold
+        self._origins = mistake.origins
+        self._binlogs = binlogs
+        self._fold = fold
         self._parts = {part.digest.encode(): part for part in mistake.parts}
         self._shares = {share.digest.encode(): share for part in mistake.parts for share in part.shares}
         self._links: dict[bytes, _Link] = {}  # by digest

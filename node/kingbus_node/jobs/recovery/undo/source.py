@@ -23,7 +23,8 @@ _ARRIVAL_WAIT: Final = 20.0  # seconds
 
 def check_source(session: DbaSession, cluster: ClusterView) -> None:
     """Raise OperationError unless the server is the writable source of the cluster's history."""
-    address, expected = session.address, cluster.source_identity
+    address = session.address
+    expected = cluster.source_identity
     identity = read_identity(session, as_member=False)
     if session.dialect.flavor is not cluster.flavor or identity.name != expected.name:
         raise OperationError(

@@ -61,7 +61,8 @@ def check_spelling(table: UndoTable, change: RowChange) -> None:
 def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
     conditions = []
     for field in table.fields_at(table.key):
-        name, data = quote_name(field.name), row[field.position]
+        name = quote_name(field.name)
+        data = row[field.position]
         if data is None:
             conditions.append(f"{name} IS NULL")
         elif field.column.type is ColumnType.JSON:

@@ -95,8 +95,13 @@ class Survey:
         """`plan`: the ledger of an earlier survey of all steps. `keeps_keys` tells whether a table's missing rows must
         have been deleted. `finds_reinserted`: compare deleted rows too, which costs a further query.
         """
-        self._plan, self._keeps_keys, self._finds_reinserted = plan, keeps_keys, finds_reinserted
-        self._session, self._constraints, self._repeated, self._ledger = session, constraints, repeated, ledger
+        self._plan = plan
+        self._keeps_keys = keeps_keys
+        self._finds_reinserted = finds_reinserted
+        self._session = session
+        self._constraints = constraints
+        self._repeated = repeated
+        self._ledger = ledger
         self._lock = FOR_UPDATE if lock else ""
         self._tracks: dict[UndoTable, dict[Forms, _Track]] = defaultdict(dict)
         self._has_stored_tracks = False
@@ -106,7 +111,8 @@ class Survey:
     def add(self, groups: Iterable[Group], *, trace_all: bool = False) -> dict[int, Assignment]:
         """Survey a batch. Return how to undo each traced update; the others get their group's changed columns."""
         self._store_tracks()
-        self._moves, self._assignments = defaultdict(lambda: defaultdict(list)), {}
+        self._moves = defaultdict(lambda: defaultdict(list))
+        self._assignments = {}
         traced: dict[UndoTable, list[_Traced]] = defaultdict(list)
         for group in groups:
             is_traced = np.ones(len(group.steps), np.bool_) if trace_all else self._check_together(group)
@@ -133,7 +139,8 @@ class Survey:
 
     def _check_together(self, group: Group) -> np.typing.NDArray[np.bool_]:
         """Enter the changes that need no tracing, and return which of them do."""
-        table, is_traced = group.table, self._repeated.among(group)
+        table = group.table
+        is_traced = self._repeated.among(group)
         written = table.with_results(group.changed, group.run.table)
         is_update = group.before is not None and group.after is not None
         if is_update and any(formula.inputs & table.mixed for formula in table.formulas_of(group.changed)):
@@ -144,7 +151,8 @@ class Survey:
         if group.after is not None and not is_traced.all():
             inputs = (formula.inputs for formula in table.formulas_of(group.changed))
             compared = sorted(group.changed.union(table.key, *inputs, *(end.positions for end in ends)))
-            keys, fields = group.after.forms(table.key), table.fields_at(compared)
+            keys = group.after.forms(table.key)
+            fields = table.fields_at(compared)
             found = set(table.lookup.rows(self._session, keys, fields, self._lock))
             is_traced |= ~np.fromiter(map(found.__contains__, group.after.forms(compared)), np.bool_, len(keys))
         is_plain = ~is_traced
@@ -168,7 +176,8 @@ class Survey:
     def _reinserted(self, group: Group) -> list[int]:
         """Return the indexes of the deleted rows that exist again, with exactly their old values."""
         assert group.before is not None
-        table, old = group.table, group.before
+        table = group.table
+        old = group.before
         found = set(table.lookup.rows(self._session, old.forms(table.key), table.fields_at(table.plain), self._lock))
         return [row for row, forms in enumerate(old.forms(table.plain)) if forms in found]
 
@@ -178,13 +187,17 @@ class Survey:
         planned = self._plan.rewritten(range(changes[-1].step, changes[0].step + 1)) if self._plan else {}
         for change in changes:
             step, _, before, after, _ = change
-            chain, row, result, rewritten = step, None, before, _UNTOUCHED
+            chain = step
+            row = None
+            result = before
+            rewritten = _UNTOUCHED
             if after is not None:
                 track = self._track(table, _key(table, after), found)
                 if track.rows:
                     chain, row, rewritten = track.rows.pop()
                 elif track.used < len(rows := found.get(_key(table, after), ())):
-                    row, track.used = rows[track.used], track.used + 1
+                    row = rows[track.used]
+                    track.used = track.used + 1
                 track.freed_by, track.was_gone = chain if before is None else None, row is None
                 if row is not None:
                     if self._plan is None:

@@ -30,7 +30,8 @@ class UndoTable:
     """A table whose changes are to be undone. Columns are named by their positions in a row image."""
 
     def __init__(self, session: DbaSession, matched: MatchedTable) -> None:
-        self.name, self.matched = matched.name, matched
+        self.name = matched.name
+        self.matched = matched
         columns = matched.definition.columns
         self.fields: Mapping[int, Field] = {field.position: field for field in matched.fields}
         self.plain = [position for position in self.fields if not columns[position].formula]

@@ -76,7 +76,9 @@ class Writer:
     ) -> None:
         """Raises CannotUndoError if that way would not work on the tables, or for a row of that many bytes."""
         self.uses_events = inverter is not None
-        self._session, self._inverter, self._tables = session, inverter, tables
+        self._session = session
+        self._inverter = inverter
+        self._tables = tables
         self._resets_time = _may_run(session, [_RESET_TIME])  # secure_timestamp can forbid it
         self._clock = float(session.value("SELECT UNIX_TIMESTAMP(NOW(6))")) - time.monotonic()
         if self.uses_events:
@@ -87,7 +89,8 @@ class Writer:
         check_statement_size(session, (size * 4 // 3 if self.uses_events else size * 2) + _STATEMENT_OVERHEAD)
 
     def _refusal_of_triggers(self, table: UndoTable) -> CannotUndoError:
-        user, privileges = self._session.login.user, " and ".join(self._session.dialect.replay_session_privileges)
+        user = self._session.login.user
+        privileges = " and ".join(self._session.dialect.replay_session_privileges)
         problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
         return CannotUndoError(
             f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements. Use an "
@@ -159,7 +162,8 @@ class _Updates:
     def __init__(self, group: Group) -> None:
         assert group.before is not None
         assert group.after is not None
-        self._table, mapped = group.table, group.run.table
+        self._table = group.table
+        mapped = group.run.table
         self._steps = group.steps
         self._finder = mapped if self._table.lookup.is_scan else mapped.only(self._table.key)
         self._keys = group.after.columns.images(position for position, _ in self._finder.columns)
@@ -169,7 +173,8 @@ class _Updates:
         self._values = group.before.columns.images(self._columns) if self._columns else []
 
     def writes(self, piece: Piece, assignments: Mapping[int, Assignment]) -> Iterator[_Write]:
-        first, usual = bisect_left(self._steps, piece.step), Assignment(self._columns)
+        first = bisect_left(self._steps, piece.step)
+        usual = Assignment(self._columns)
         if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):
             rows = slice(first, first + piece.run.rows)
             if self._columns:

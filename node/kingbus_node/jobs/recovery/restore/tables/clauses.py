@@ -29,7 +29,8 @@ class SqlText:
 
     def __init__(self, text: str, statement: Statement) -> None:
         """`statement` has the default database and the other settings of `text`."""
-        self.text, self.statement = text, statement._replace(data=b"")
+        self.text = text
+        self.statement = statement._replace(data=b"")
 
     def tokens(self) -> Tokens:
         return tokens_of(self.text, self.statement)
@@ -74,7 +75,8 @@ class SqlText:
         """Yield the keys that a CREATE or ALTER TABLE defines."""
         if not self.mentions("REFERENCES"):
             return
-        tokens, name = self.tokens(), ""
+        tokens = self.tokens()
+        name = ""
         while word := tokens.advance():
             if word == "CONSTRAINT":
                 name = tokens.identifier().lower() if tokens.at_name and tokens.token != "FOREIGN" else ""
@@ -102,7 +104,8 @@ class SqlText:
 
     def trigger_events(self) -> frozenset[ChangeKind]:
         """Return the changes that fire the trigger of a CREATE TRIGGER."""
-        tokens, kinds = self.tokens(), set()
+        tokens = self.tokens()
+        kinds = set()
         tokens.find("BEFORE", "AFTER")
         while word := tokens.find("INSERT", "UPDATE", "DELETE", "ON"):
             if word == "ON":
@@ -118,7 +121,8 @@ def _cascading_changes(tokens: Tokens) -> Iterator[ChangeKind]:
     if tokens.skip("MATCH"):
         tokens.advance()
     while tokens.skip("ON"):
-        event, action = tokens.advance(), tokens.advance()
+        event = tokens.advance()
+        action = tokens.advance()
         if action in ("SET", "NO"):
             tokens.advance()
         if action in ("SET", "CASCADE"):

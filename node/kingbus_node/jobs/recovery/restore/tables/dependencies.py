@@ -157,7 +157,8 @@ class Dependencies:
                 trigger = sql.trigger_events(), _body(parser, sql, tables[0].database)
                 self.relations[tables[0]].triggers[(parser.subject.table or "").lower()] = trigger
             case "DROP", "TRIGGER":
-                database, trigger_name = self._fold(parser.subject).database, (parser.subject.table or "").lower()
+                database = self._fold(parser.subject).database
+                trigger_name = (parser.subject.table or "").lower()
                 for name, relation in self.relations.items():
                     if relation.triggers and name.database == database:
                         relation.triggers.pop(trigger_name, None)
@@ -268,7 +269,8 @@ class Dependencies:
         """Note that foreign keys decide which of a table's rows a statement has skipped."""
         if table in self.relations and self.relations[table].keys:
             self.checked.add(table)
-        waiting, seen = [table] if with_children else [], {table}
+        waiting = [table] if with_children else []
+        seen = {table}
         while waiting:
             children = {child for child, _ in self.keys_to(waiting.pop())} - seen
             self._need(table, children, Need.STATEMENT, checked=bool(children))
@@ -289,7 +291,9 @@ class _Reach:
         self.written: dict[TableName, set[ChangeKind]] = {}
         self.obstacle = ""  # completes "the statement …", if it needs something that a filter never sends
         self.ignores_errors = False  # a trigger does
-        self._relations, self._routines, self._fold = relations, routines, fold
+        self._relations = relations
+        self._routines = routines
+        self._fold = fold
         self._seen: set[tuple[SqlText, bool]] = set()
 
     def add(self, changes: _Changes, sql: SqlText) -> None:

@@ -145,7 +145,8 @@ def _add_needed(
 
 
 def _with_parts(tables: Sequence[TableName], found: Dependencies) -> set[TableName]:
-    kept, waiting = set(), list(tables)
+    kept = set()
+    waiting = list(tables)
     while waiting:
         if (name := waiting.pop()) not in kept and name in found.relations:
             kept.add(name)

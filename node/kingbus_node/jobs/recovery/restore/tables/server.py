@@ -71,7 +71,8 @@ def list_tables(server: Queries) -> list[TableName]:
 
 def drop_added_tables(session: DbaSession, selection: TableSelection) -> None:
     """Drop the tables and databases that only the replay has needed."""
-    chosen, kept = selection.chosen, set(selection.kept)
+    chosen = selection.chosen
+    kept = set(selection.kept)
     tables = list_tables(session)
     added = {name for name in tables if not chosen.allows(name) and chosen.fold(name) not in kept}
     in_use = {name.database for name in tables if name not in added}

@@ -75,7 +75,8 @@ class Alter:
 class AlterParser(Tokens):
     def __init__(self, statement: Statement) -> None:
         super().__init__(statement.text, statement.database, statement.sql_mode, truncated=statement.truncated)
-        self._statement, self._alter = statement, Alter()
+        self._statement = statement
+        self._alter = Alter()
         self._escapes = not statement.sql_mode & NO_BACKSLASH_ESCAPES
         self._new_defaults: set[str] = set()
 
@@ -104,7 +105,8 @@ class AlterParser(Tokens):
             _expect(option != "ENGINE" or value.upper() == "INNODB")
         elif self.token in (*_CHARSET, "CONVERT"):
             converts = self.skip("CONVERT", "TO")
-            charset, self._alter.sets_charset = self._read_charset(), True
+            charset = self._read_charset()
+            self._alter.sets_charset = True
             _expect(charset != "binary")
             if converts:
                 _expect(charset != "default")
@@ -132,7 +134,8 @@ class AlterParser(Tokens):
 
     def _read_columns(self, verb: str) -> None:
         _expect(self.skip("COLUMN") or verb in ("ADD", "DROP", "MODIFY", "CHANGE"))
-        clauses, is_conditional = self._alter.clauses, self.skip("IF", "NOT", "EXISTS")
+        clauses = self._alter.clauses
+        is_conditional = self.skip("IF", "NOT", "EXISTS")
         is_list = self.skip("(")
         name = self.identifier().lower()
         if verb == "ADD":
@@ -150,7 +153,8 @@ class AlterParser(Tokens):
     def _read_declaration(self) -> Declaration:
         found = Declaration(read_type(self, escapes=self._escapes))
         # For a TIMESTAMP, that depends on explicit_defaults_for_timestamp.
-        is_nullable, charset = found.type.kind is not ColumnType.TIMESTAMP2, found.type.charset
+        is_nullable = found.type.kind is not ColumnType.TIMESTAMP2
+        charset = found.type.charset
         while self.token not in _ENDS:
             if self.token in _CHARSET:
                 named = self._read_charset()
@@ -201,7 +205,8 @@ class AlterParser(Tokens):
             return Decimal(repr(float(number[0])) if number[2] else number[0])
         is_introduced = self.skip("_UTF8MB4", "_UTF8MB3", "_UTF8", "_BINARY", "N")
         if self.token.startswith("'" if self._statement.sql_mode & ANSI_QUOTES else ("'", '"')):
-            text, collation = unquote(self.advance(), escapes=self._escapes), self._statement.collation
+            text = unquote(self.advance(), escapes=self._escapes)
+            collation = self._statement.collation
             is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
             # A session in utf8mb3 garbles the characters beyond these.
             return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED

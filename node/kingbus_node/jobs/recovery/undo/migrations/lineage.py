@@ -77,7 +77,8 @@ def locate(
     if len(old) != len(names):
         raise UncertainError(UNLOGGED)
     kept = [lineage for lineage in old if lineage.position is not None]
-    fixed, places = [lineage for lineage in kept if not lineage.is_placed], range(len(names))
+    fixed = [lineage for lineage in kept if not lineage.is_placed]
+    places = range(len(names))
     if None not in names:
 
         def is_named(lineage: Lineage, place: int) -> bool:
@@ -102,7 +103,8 @@ def _align(
     lineages: Iterable[Lineage], places: Iterable[int], fits: Callable[[Lineage, int], bool]
 ) -> dict[Lineage, int]:
     """Give each column in turn the next place that fits it."""
-    free, found = iter(places), {}
+    free = iter(places)
+    found = {}
     for lineage in lineages:
         place = next((place for place in free if fits(lineage, place)), None)
         if place is None:

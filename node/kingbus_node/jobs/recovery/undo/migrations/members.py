@@ -71,7 +71,8 @@ class MemberHistory:
 
 
 def _read_create(statement: Statement) -> dict[str, Members]:
-    tokens, found = AlterParser(statement), {}
+    tokens = AlterParser(statement)
+    found = {}
     separator = tokens.find("(")
     while separator in ("(", ","):
         with suppress(NotUnderstoodError):  # an index or a constraint

@@ -37,7 +37,11 @@ class OldMembers:
     def __init__(
         self, context: JobContext, source: DbaSession, log: ClusterLog, fold: Callable[[str], str], cache: Path | None
     ) -> None:
-        self._context, self._source, self._log, self._fold, self._cache = context, source, log, fold, cache
+        self._context = context
+        self._source = source
+        self._log = log
+        self._fold = fold
+        self._cache = cache
         self._search = lru_cache(1)(lambda origin: (list[MemberHistory](), self._histories(origin)))
 
     def find(self, part: Part, column: str) -> Members | None:
@@ -75,10 +79,12 @@ class OldMembers:
                 history.take(statement)
 
         history, scanner = MemberHistory(self._fold), Scanner(Criteria(kinds=frozenset()), None, watch)
-        broken_file, has_gap_inside = "", False
+        broken_file = ""
+        has_gap_inside = False
         for run in runs:
             if isinstance(run, Run) and has_gap_inside:
-                broken_file, has_gap_inside = run.file, False
+                broken_file = run.file
+                has_gap_inside = False
             for found in scanner.scan(run) if isinstance(run, Run) else [run]:
                 self._source.tick()
                 if isinstance(found, Gap):  # which may hide DDL
@@ -96,7 +102,8 @@ class OldMembers:
         from kingbus_node.jobs.recovery.restore.start import replayed_events, replays
         from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 
-        source, history = self._source, MemberHistory(self._fold)
+        source = self._source
+        history = MemberHistory(self._fold)
         context = replace(self._context, archive_name=self._log.archive.parts[-1].name)
         target = (
             RestoreTarget(gtid=origin.name, before=True) if origin.has_gtid else RestoreTarget(position=origin.start)

@@ -44,7 +44,8 @@ class PresentTable:
         definition = read_table(server, name)
         if definition is None:
             raise UncertainError("it does not exist now")
-        self.columns, self.charsets = definition.columns, _read_charsets(server)
+        self.columns = definition.columns
+        self.charsets = _read_charsets(server)
         self.is_mariadb = server.dialect.is_mariadb
         where = f"TABLE_SCHEMA = {quote(name.database or '')} AND TABLE_NAME = {quote(name.table or '')}"
         self.charset = charset_of(server.value(f"SELECT TABLE_COLLATION FROM information_schema.TABLES WHERE {where}"))
@@ -81,15 +82,19 @@ class Conversion:
         """`migrations`: all since `old`, in order. `old_columns`: the definition behind `old`, if it is known.
         `find_members` is asked, by a column's old name, only for members that are needed and that neither of them has.
         """
-        self._table, self._old, self._find_members = table, old, cache(find_members)
+        self._table = table
+        self._old = old
+        self._find_members = cache(find_members)
         self._keeps_nulls = not any(alter.adds_primary_key for _, alter in migrations)
         if old_columns is None:
             names = [column.name for column in old.columns[: len(old.columns) - table.hidden]]
             self._old_types = [logged_type(old, place, table.charsets) for place in range(len(names))]
         else:
-            names, self._old_types = [column.name for column in old_columns], table.types_of(old_columns)
+            names = [column.name for column in old_columns]
+            self._old_types = table.types_of(old_columns)
         lineages = trace([column.name for column in table.columns], table.types, table.charset, migrations)
-        places, present = locate(lineages, names, self._fits), lineages[: len(table.columns)]
+        places = locate(lineages, names, self._fits)
+        present = lineages[: len(table.columns)]
         self.sources = [places.get(lineage) for lineage in present]  # the old position of each column that has one
         self.dropped = [lineage.old_name for lineage in lineages[len(present) :] if lineage.old_name]
         changed = [column for column, lineage in zip(table.columns, present, strict=True) if lineage.steps]
@@ -110,8 +115,10 @@ class Conversion:
         end = len(self._old.columns)
         sources = [*self.sources, *range(end - table.hidden, end)]
         absent = self.computed.union(at for at, source in enumerate(sources) if source in run.table.absent)
-        mapped, images = replace(table.mapped, absent=absent), [*(run.before or ()), *(run.after or ())]
-        old, columns = ImageColumns(run.table, images), []
+        mapped = replace(table.mapped, absent=absent)
+        images = [*(run.before or ()), *(run.after or ())]
+        old = ImageColumns(run.table, images)
+        columns = []
         for at, _ in mapped.columns:
             source = sources[at]
             values: _Values = [None] * len(images) if source is None else old.values(source)
@@ -129,7 +136,8 @@ class Conversion:
         if len(values) > rows and self._table.columns[at].name.lower() not in self._table.key:
             # An undo neither compares nor writes what an update has left alone, so NULL can stand in for that.
             needed = {one for pair in zip(values, values[rows:], strict=False) if pair[0] != pair[1] for one in pair}
-        source, results = self.sources[at], {}
+        source = self.sources[at]
+        results = {}
         if source is not None and needed - {None}:
             old = self._old_types[source]
             if old.kind in (ColumnType.ENUM, ColumnType.SET) and old.members is None:
@@ -161,8 +169,11 @@ class Conversion:
 
     def _stages_of(self, at: int, lineage: Lineage) -> list[DataType]:
         """Return the type of a column after each of its steps."""
-        table, source, present = self._table, self.sources[at], self._table.types[at]
-        stages, stage = [], present if source is None else self._old_types[source]
+        table = self._table
+        source = self.sources[at]
+        present = self._table.types[at]
+        stages = []
+        stage = present if source is None else self._old_types[source]
         for _, declaration, charset in lineage.steps:
             stage = declaration.type if declaration else stage
             if stage.kind is ColumnType.JSON and table.is_mariadb:
@@ -179,7 +190,8 @@ class Conversion:
 
     def _fits(self, lineage: Lineage, place: int) -> bool:
         assert lineage.position is not None
-        old, new = self._old_types[place], self._table.types[lineage.position]
+        old = self._old_types[place]
+        new = self._table.types[lineage.position]
         if lineage.steps:
             return old.kind in STRINGS or any(step.declaration for step in lineage.steps)
         return (

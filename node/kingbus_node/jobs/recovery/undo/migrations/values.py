@@ -182,10 +182,14 @@ def _number(number: Fraction | int, new: DataType) -> bytes:
 
 def _decimal(scaled: int, new: DataType) -> bytes:
     """Encode the digits of a DECIMAL in groups of nine, counted from its point."""
-    rest, before, bits, shift = abs(scaled), new.length - new.scale, 0, 0
+    rest = abs(scaled)
+    before = new.length - new.scale
+    bits = 0
+    shift = 0
     for digits in (new.scale % 9, *[9] * (new.scale // 9 + before // 9), before % 9):
         rest, group = divmod(rest, 10**digits)
-        bits, shift = bits | group << shift, shift + 8 * DECIMAL_BYTES[digits]
+        bits = bits | group << shift
+        shift = shift + 8 * DECIMAL_BYTES[digits]
     _require(not rest)
     inverted = (1 << shift - 1) - 1 if scaled < 0 else 1 << shift - 1
     return (bits ^ inverted).to_bytes(decimal_size(new.length, new.scale), "big")

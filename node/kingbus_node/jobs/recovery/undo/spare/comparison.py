@@ -30,7 +30,10 @@ class Comparison:
     """One table around one transaction. In its SQL, ``o`` is a row from before that, and ``n`` one from after it."""
 
     def __init__(self, bench: Workbench, number: int, origin: Origin, name: TableName, table: TableDefinition) -> None:
-        self._bench, self._origin, self._name, self._definition = bench, origin, name, table
+        self._bench = bench
+        self._origin = origin
+        self._name = name
+        self._definition = table
         self._table = quote_table(name)
         self._prefix = f"{SCHEMA}.t{number}"
         self._logged = f"{self._prefix}_logged"
@@ -85,7 +88,9 @@ class Comparison:
         self._bench.drop([*self._copies, _INDEX])
 
     def _compare_by_key(self, rows: int) -> None:
-        bench, table, first = self._bench, self._table, self.key[0].quoted_name
+        bench = self._bench
+        table = self._table
+        first = self.key[0].quoted_name
         old, new = (f"SELECT {_listed(row, self._stored)} FROM" for row in "on")
         on_key = "ON " + " AND ".join(f"o.{column.quoted_name} = n.{column.quoted_name}" for column in self.key)
         differs = f"n.{first} IS NULL OR NOT ({' AND '.join(map(_is_same, self._plain))})"
@@ -114,13 +119,15 @@ class Comparison:
 
     def _compare_by_values(self) -> None:
         """Keep all copies of each row whose number of copies has changed."""
-        digest, (copy,) = _digest(self._plain), self._copies
+        digest = _digest(self._plain)
+        (copy,) = self._copies
         self._bench.run(
             f"CREATE TABLE {_INDEX} (digest BINARY(32) PRIMARY KEY) ENGINE = InnoDB SELECT digest FROM ("
             f"SELECT {digest} AS digest, -1 AS delta FROM {copy} o UNION ALL SELECT {digest}, 1 "
             f"FROM {self._table} o) counted GROUP BY digest HAVING SUM(delta) <> 0"
         )
-        select, changed = f"SELECT {_listed('o', self._stored)}", f"STRAIGHT_JOIN {_INDEX} i ON i.digest = {digest}"
+        select = f"SELECT {_listed('o', self._stored)}"
+        changed = f"STRAIGHT_JOIN {_INDEX} i ON i.digest = {digest}"
         self._old, self._old_rows = self._store("old", [f"{select} FROM {copy} o {changed}"])
         self._new, self._new_rows = self._store("new", [f"{select} FROM {self._table} o {changed}"])
 
@@ -143,7 +150,8 @@ class Comparison:
         )
 
     def _log_rows(self, rows: str) -> None:
-        bench, columns = self._bench, _listed("", self._plain)
+        bench = self._bench
+        columns = _listed("", self._plain)
         is_computed = self._stored != self._plain
         bench.run(f"TRUNCATE TABLE {self._logged}")
         if is_computed:  # in the zone that its writer most likely had
@@ -171,7 +179,8 @@ def _exact(row: str, column: TableColumn) -> str:
 
 
 def _is_same(column: TableColumn) -> str:
-    same, name = f"{_exact('o', column)} <=> {_exact('n', column)}", column.quoted_name
+    same = f"{_exact('o', column)} <=> {_exact('n', column)}"
+    name = column.quoted_name
     return f"{same} AND o.{name} <=> n.{name}" if column.type == "json" else same  # a date prints like a string
 
 

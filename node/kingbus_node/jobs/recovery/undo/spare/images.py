@@ -28,7 +28,8 @@ class LoggedRows:
     """The inserted rows, from the start of a file on. Call `close` once."""
 
     def __init__(self, spare: DbaSession, file: str) -> None:
-        self._flavor, self._chunks = spare.dialect.flavor, _read_binlog(spare, file)
+        self._flavor = spare.dialect.flavor
+        self._chunks = _read_binlog(spare, file)
         self._events = walk_events(self._chunks, {EventType.TABLE_MAP, *ROW_EVENTS})
 
     def close(self) -> None:

@@ -159,12 +159,14 @@ def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
 
 
 def _gathered(items: Iterable[_T], size_of: Callable[[_T], int]) -> Iterator[list[_T]]:
-    gathered, size = list[_T](), 0
+    gathered = list[_T]()
+    size = 0
     for item in items:
         gathered.append(item)
         size += size_of(item)
         if size >= _RUN_BYTES:
             yield gathered
-            gathered, size = [], 0
+            gathered = []
+            size = 0
     if gathered:
         yield gathered

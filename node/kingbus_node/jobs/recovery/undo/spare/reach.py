@@ -43,7 +43,8 @@ class Reach:
         self.definers: set[Account] = set()  # of triggers
         self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
         self._origins = {origin.event: origin for origin in incomplete}
-        self._wants, self._fold = wants, fold
+        self._wants = wants
+        self._fold = fold
         # What any transaction has done from the first incomplete one on:
         self._has_begun = False
         self._changed_rows: set[tuple[TableName, ChangeKind]] = set()
@@ -51,7 +52,8 @@ class Reach:
 
     def tables(self, origin: Origin) -> list[TableName]:
         """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
-        left, ordered = set(filter(self._wants, self._tables[origin])), list[TableName]()
+        left = set(filter(self._wants, self._tables[origin]))
+        ordered = list[TableName]()
         while left:
             parents = {name for name in left if any(name != child in left for child, _ in self.schema.keys_to(name))}
             ordered += sorted(left - parents or left)
@@ -62,7 +64,8 @@ class Reach:
         """Return the tables to compare for all transactions together, and their parents. They include the tables
         through which any other transaction may have cascaded to the wanted ones. Raises NotTraceableError.
         """
-        schema, wanted = self.schema, set(filter(self._wants, set().union(*self._tables.values())))
+        schema = self.schema
+        wanted = set(filter(self._wants, set().union(*self._tables.values())))
         reached = {name for change in self._changed_rows for name in self._cascaded(*change)}
         compared = wanted | {
             name for name in reached if any(wanted & self._cascaded(name, kind) for kind in ChangeKind)
@@ -99,7 +102,8 @@ class Reach:
             self._changed_rows.add(change)
         if origin is None:
             return
-        schema, tables = self.schema, self._tables[origin]
+        schema = self.schema
+        tables = self._tables[origin]
         if isinstance(change, Statement):
             self._check_repeatable(origin, change)
             found = schema.affected_by(change)
@@ -110,7 +114,8 @@ class Reach:
         tables.update(self._cascaded(*change))
 
     def _cascaded(self, parent: TableName, kind: ChangeKind) -> set[TableName]:
-        schema, tables = self.schema, set[TableName]()
+        schema = self.schema
+        tables = set[TableName]()
         for child, key in schema.keys_to(self._fold(parent)):
             if kind in key.cascades:
                 tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))

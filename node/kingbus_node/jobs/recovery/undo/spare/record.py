@@ -55,7 +55,8 @@ class StoredTable(NamedTuple):
         return cls(lost.origin.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers)
 
     def lost_by(self, origin: Origin) -> LostTable:
-        removal, create = origin.transaction.removal, CreateTable(self.create, {})
+        removal = origin.transaction.removal
+        create = CreateTable(self.create, {})
         assert removal is not None
         return LostTable(origin, removal, self.name, self.definition, create, self.create_database, self.triggers)
 

@@ -75,8 +75,12 @@ class Rehearsal:
         self.file = ""  # the spare's binlog in which the rows begin
         self.differences: list[Difference] = []
         self.lost: list[StoredTable] = []
-        self._context, self._spare, self._origins = context, spare, list(incomplete)
-        self._serve, self._listen, self._directory = context.archive_config.serve, listen, directory
+        self._context = context
+        self._spare = spare
+        self._origins = list(incomplete)
+        self._serve = context.archive_config.serve
+        self._listen = listen
+        self._directory = directory
         self._ignores_case = read_variable(spare, "lower_case_table_names") != "0"
         self._reach = Reach(
             incomplete, wants, AllowedTables(ReplayFilter(("*.*",)), ignore_case=self._ignores_case).fold
@@ -85,7 +89,9 @@ class Rehearsal:
 
     def run(self) -> list[str]:
         """Find and log the differences, and return the restore's notes. Also raises NothingToCompareError."""
-        spare, context, origins = self._spare, self._context, self._origins
+        spare = self._spare
+        context = self._context
+        origins = self._origins
         free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
         with self._open(origins[-1], before=False) as last, self._open(origins[0], before=True) as first:
             into = RestoreInto(first, spare)
@@ -134,7 +140,8 @@ class Rehearsal:
         tables, parents = self._reach.series_tables()
         if tables:
             members = {event_digest(one.event): [*map(tables.index, self._reach.tables(one))] for one in self._origins}
-            first, last = next(filter(self._reach.tables, self._origins)), self._origins[-1]
+            first = next(filter(self._reach.tables, self._origins))
+            last = self._origins[-1]
             self.series = Series(first.start, first.committed, event_digest(last.event), tables, members)
             self.series.read(log, parents, lambda _transaction, _run: None, self._spare.tick)  # only for its refusals
 

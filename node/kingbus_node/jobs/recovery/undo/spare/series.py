@@ -100,7 +100,8 @@ def read_references(spare: DbaSession, children: Mapping[TableName, TableDefinit
                 "SELECT DELETE_RULE, UPDATE_RULE FROM information_schema.REFERENTIAL_CONSTRAINTS "
                 f"WHERE CONSTRAINT_SCHEMA = {database} AND TABLE_NAME = {table} AND CONSTRAINT_NAME = {name}"
             ):
-                referenced, columns = positions(parent, key.referenced), positions(children[key.child], key.columns)
+                referenced = positions(parent, key.referenced)
+                columns = positions(children[key.child], key.columns)
                 yield Reference(key.parent, referenced, key.child, columns, str(on_delete), str(on_update))
 
 
@@ -110,7 +111,9 @@ class _RowReader(TransactionReader):
     ) -> None:
         super().__init__(MAX_EVENT_BYTES)
         self.current = ""
-        self._compared, self._wanted, self._take = set(compared), {*compared, *parents}, keep
+        self._compared = set(compared)
+        self._wanted = {*compared, *parents}
+        self._take = keep
         self._unrelated_xa: set[bytes] = set()
 
     def _wants(self, table: TableName) -> bool:

@@ -247,7 +247,8 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
         mistake.drop_events(origin, {one.table for one in record.differences if one.transaction == origin.name})
     with closing(LoggedRows(spare, record.file)) as rows:
         for one in record.differences:
-            old, new = rows.take(one.table, one.old_rows), rows.take(one.table, one.new_rows)
+            old = rows.take(one.table, one.old_rows)
+            new = rows.take(one.table, one.new_rows)
             for run in ordered_changes(one, old, new, spare.tick):
                 if one.transaction in named:
                     mistake.add_difference(named[one.transaction], run, one.columns)

@@ -116,7 +116,8 @@ class Tracer:
             value = _digest(before, reference.referenced)
             if rule not in ("CASCADE", "SET NULL") or (after and _digest(after, reference.referenced) == value):
                 continue
-            table, version = self._tables[reference.child], 0
+            table = self._tables[reference.child]
+            version = 0
             # One at a time, because the cascade from a child may reach its siblings.
             while found := self._db.execute(_FIND_CHILD, (number, value, version)).fetchone():
                 assert table.mapped is not None

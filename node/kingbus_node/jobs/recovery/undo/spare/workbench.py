@@ -40,12 +40,14 @@ class Workbench:
     """
 
     def __init__(self, spare: DbaSession) -> None:
-        self._spare, self._sessions = spare, list[DbaSession]()
+        self._spare = spare
+        self._sessions = list[DbaSession]()
         self.session = self._connect()
         self.session.run(f"CREATE DATABASE {SCHEMA}")
 
     def _connect(self) -> DbaSession:
-        spare, lock = self._spare, _LOCKS[len(self._sessions)]
+        spare = self._spare
+        lock = _LOCKS[len(self._sessions)]
         session = DbaSession(spare.login, spare.address, job=spare.job)
         self._sessions.append(session)
         if denied := log_whole_rows(session):
@@ -107,9 +109,11 @@ class Workbench:
         """
         session = self.session
         if session.dialect.is_mariadb:
-            name, own = f"server_id = {min(read_position(session).writers(), default=server_id)}", []
+            name = f"server_id = {min(read_position(session).writers(), default=server_id)}"
+            own = []
         else:
-            name, own = f"gtid_next = '{uuid.uuid4()}:1'", ["SET SESSION gtid_next = AUTOMATIC"]
+            name = f"gtid_next = '{uuid.uuid4()}:1'"
+            own = ["SET SESSION gtid_next = AUTOMATIC"]
         session.run("SET SESSION sql_log_bin = 1", f"SET SESSION {name}")
         self.run(statement)
         session.run(*own, "SET SESSION sql_log_bin = 0")
