@@ -38,6 +38,12 @@ spec:
             - --enforce-gtid-consistency=ON
             - --plugin-load-add=mysql_clone.so
             - --replica-parallel-workers=32  # with the default of 4, a failover has to wait for a replica that is behind
+            # Without this, a restarted replica can skip cascades: docs/reference/prepare.md#cascades-after-a-restart
+            - >-
+              --init-replica=DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS
+              WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL'))
+              AND EXISTS (SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'),
+              (SELECT COUNT(*) FROM information_schema.INNODB_TABLES), 0)
             - --mysqlx=OFF
             - --pid-file=/var/run/mysqld/mysqld.pid
           env:

@@ -7,6 +7,8 @@ from support.manifests import find
 from support.paths import ROOT
 from support.tools import helm
 
+from kingbus_node.dbserver.cascades import LOAD_CASCADES_IN_APPLIER
+
 CHART = ROOT / "deploy" / "helm" / "kingbus-mysql"
 OWN_SECRETS = ",".join(
     f"secrets.{key}=own" for key in ("root", "application", "source", "sourceAdmin", "replicas", "tls")
@@ -37,7 +39,9 @@ def test_my_cnf_restarts_the_pods_whatever_its_line_endings(tmp_path) -> None:
         (tmp_path / "my.cnf").write_bytes(text.encode())
         objects = helm.template(CHART, "--set-file", f"myCnf={tmp_path}/my.cnf")
         template = find(objects, "StatefulSet", "kingbus-mysql")["spec"]["template"]
-        assert "max_connections = 500" in template["metadata"]["annotations"]["kingbus.io/my.cnf"].split("\n")
+        options = template["metadata"]["annotations"]["kingbus.io/my.cnf"].split("\n")
+        assert "max_connections = 500" in options
+        assert f'init_replica = "{LOAD_CASCADES_IN_APPLIER}"' in options
         return template
 
     plain = pods("max_connections = 500\nsql_mode = ''\n")

@@ -71,6 +71,8 @@ tolerations: {{- toYaml . | nindent 2 }}
 [mysqld]
 # A replica with the default of 4 falls behind a busy source, and a failover has to wait for it.
 replica_parallel_workers = 32
+# Without this, a restarted replica can skip cascades: docs/reference/prepare.md#cascades-after-a-restart
+init_replica = "DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')) AND EXISTS (SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'), (SELECT COUNT(*) FROM information_schema.INNODB_TABLES), 0)"
 mysqlx = OFF
 
 {{ .Values.myCnf | default "" | trimPrefix "\ufeff" | replace "\r\n" "\n" | trim }}
