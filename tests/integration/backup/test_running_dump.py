@@ -191,6 +191,7 @@ def test_stalled_dump_gives_way_to_a_session_that_waits_for_its_table(
             list(rest)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_dump_goes_on_while_sessions_wait_for_somebody_else(server: Server, monkeypatch) -> None:
     with dump_of(server, connections=1, max_blocking_time=2) as dump, ThreadPoolExecutor(1) as thread:
         rest = stall_in_dense_table(dump, monkeypatch)

@@ -108,6 +108,7 @@ def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: P
         assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.long(but="mysql*")
 def test_verify_passes_under_write_load(shared: Chain) -> None:
     shared.wait_node()
     with shared.workload.in_background():

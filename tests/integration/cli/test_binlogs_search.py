@@ -331,6 +331,7 @@ def test_load_data_in_statement_format_is_listed(searched, tmp_path):
     assert summary(searched.search("--table", "loaded.t", "--type", "insert")) == [("loaded.t", "insert", None)]
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_time_range_agrees_with_find(searched):
     searched.sql("CREATE DATABASE timed", "CREATE TABLE timed.t (id INT)")
     for row in range(4):  # MySQL 5.7 and MariaDB log only seconds, which this sets

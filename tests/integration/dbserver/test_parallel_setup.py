@@ -124,6 +124,7 @@ def test_parallel_apply_is_set_up_and_restored_on_a_running_replica(pool, releas
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.long(but="mysql-8.0")
 def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_changed_back(pool, release):
     server = pool.server(release)
     name = workers_variable(server)

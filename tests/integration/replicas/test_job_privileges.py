@@ -68,6 +68,7 @@ def test_one_grant_on_each_server_is_enough_and_the_donor_needs_no_super(shop: S
 
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB, *OTHERS])
+@pytest.mark.long(but="mysql-8.4")
 def test_one_grant_is_enough_to_prepare_a_server(release: str, pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(pool.directory)
     server = pool.server(release)

@@ -250,6 +250,7 @@ def test_prepared_xa_transaction_keeps_its_table_from_being_held(shop):
             shop.source.sql("XA COMMIT 'x'")
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_row_that_stays_locked_is_not_compared_and_not_different(shop):
     change = "UPDATE shop.orders SET note = {} WHERE id = 800"
     with (
@@ -371,6 +372,7 @@ def test_account_without_lock_tables_finds_a_difference(shop, monkeypatch):
     assert [(str(one.name), one.ranges) for one in verdict.differences] == [("shop.orders", ("id = 950",))]
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_long_read_gives_way_to_a_session_that_waits_for_its_table(shop, monkeypatch):
     is_reading = threading.Event()
 

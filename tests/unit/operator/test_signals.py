@@ -148,7 +148,7 @@ def test_sigterm_stops_operator_while_kopf_tears_down_watches(
     operator.stop_with(signal.SIGTERM)
 
 
-@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("how", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
 def test_signal_stops_operator_between_watch_retries(
     server: RefusingServer, operator: OperatorProcess, how: signal.Signals
 ) -> None:
