@@ -43,6 +43,7 @@ def test_the_message_names_the_field_and_what_was_expected(model, body, message)
     async def read():
         return json.dumps(body).encode()
 
+    request = SimpleNamespace(content_type="application/json", headers={}, read=read, client_max_size=1000)
     with pytest.raises(CommandRejected) as refused:
-        asyncio.run(bodies.read_body(SimpleNamespace(content_type="application/json", headers={}, read=read), model))
+        asyncio.run(bodies.read_body(request, model))
     assert (refused.value.kind, str(refused.value)) == (Rejection.INVALID, message)
