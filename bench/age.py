@@ -12,10 +12,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 
 from bench.figures import figure
-from support.servers.aged_site import HOUR, AgedSite, Cost, utc
-from support.servers.long_runs import progress_printer, temporary_pool
-from support.servers.old_archive import FILE_SECONDS, OBJECT_SECONDS, take_sample
-from support.servers.restoring_into import ArchivedSource
+from support.jobs.aged_site import HOUR, AgedSite, Cost, utc
+from support.jobs.old_archive import FILE_SECONDS, OBJECT_SECONDS, take_sample
+from support.jobs.restoring_into import ArchivedSource
+from support.testbeds.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.demo.servers.instance import Server
 

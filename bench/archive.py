@@ -22,17 +22,17 @@ from bench import clones, copies, loading, recovery
 from bench.failover import Failover, usage
 from bench.figures import settle
 from bench.promotion import commits
+from support.clients.raw import Socket, dumping, file_command
+from support.jobs.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children, command_line, cpu_seconds
+from support.object_stores.object_store import ObjectStore
+from support.object_stores.s3_proxy import S3Proxy
 from support.servers import semi_sync
-from support.servers.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
-from support.servers.processes import children, command_line, cpu_seconds
-from support.servers.raw import Socket, dumping, file_command
-from support.servers.s3_proxy import S3Proxy
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
+from support.workloads.workload import Workload
 from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader

@@ -12,11 +12,11 @@ from contextlib import contextmanager
 from bench.copies import new_directory
 from bench.figures import settle
 from bench.recovery import filled_source, measure, memory_figure, start_archiving
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report
-from support.servers.object_store import ObjectStore
-from support.servers.repeating import repeating
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report
+from support.workloads.repeating import repeating
 
 import kingbus_node
 from kingbus_node.binlog.constants import Flavor

@@ -24,11 +24,11 @@ from bench.recovery import (
     start_archiving,
     time_pipeline,
 )
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
+from support.nodes.processes import NodeProcess
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report
 from support.tools import percona
 
 import kingbus_node

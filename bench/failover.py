@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.figures import figure
-from support.servers.nodes import ClusterProcess, NodeProcess
+from support.nodes.processes import ClusterProcess, NodeProcess
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure

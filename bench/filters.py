@@ -22,7 +22,7 @@ import yaml
 from bench.figures import figure
 from bench.ingest import _OPTIONS
 from bench.serve import Load, Round, holds_all, readers_at_once, requests
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 from kingbus_node.demo.servers.releases import ensure

@@ -24,13 +24,13 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
+from support.clients.raw import gtid_command
+from support.nodes.processes import NodeProcess, Placement
+from support.nodes.usage import children, cpu_seconds
 from support.paths import ROOT, TESTS
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess, Placement
-from support.servers.processes import children, cpu_seconds
-from support.servers.raw import gtid_command
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster

@@ -24,8 +24,8 @@ from pathlib import Path
 
 from bench.figures import figure, settle
 from bench.ingest_baseline import baseline_seconds
-from support.servers.chain import NO_GTIDS
 from support.single_node import start_single_member
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.cluster import Cluster

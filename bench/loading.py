@@ -20,10 +20,10 @@ from bench.recovery import (
     start_archiving,
     time_pipeline,
 )
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, temporary_pool
-from support.servers.object_store import ObjectStore
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, temporary_pool
 
 import kingbus_node
 from kingbus_node.archive.backups import BackupStore

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable
 
 from bench.figures import figure
-from support.servers import passthrough, raw
-from support.servers.long_runs import temporary_pool
-from support.servers.nodes import NodeProcess
-from support.servers.processes import peak_memory, reset_peak_memory
+from support.clients import passthrough, raw
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import peak_memory, reset_peak_memory
+from support.testbeds.long_runs import temporary_pool
 
 from kingbus_node.demo.servers.instance import Server
 

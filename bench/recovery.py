@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.figures import figure, settle
-from support.servers.archives import wait_archived
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
-from support.servers.processes import children, command_line
+from support.jobs.archives import wait_archived
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children, command_line
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments

@@ -18,8 +18,8 @@ from contextlib import closing
 from bench.figures import figure, settle
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import FailoverEnv, execute_quietly, has_waiting_commit, supervised
-from support.servers.chain import SOURCE
-from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server, text

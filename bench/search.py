@@ -23,12 +23,12 @@ from bench.figures import figure
 from support.binlogs.captured import split_file
 from support.binlogs.packets import packetize
 from support.commands import KINGBUS
-from support.servers.archives import wait_archived
-from support.servers.chain import SOURCE, Chain
-from support.servers.long_runs import progress_printer, temporary_pool
-from support.servers.nodes import NodeProcess
-from support.servers.processes import Usage, measure
-from support.servers.workload import Workload
+from support.jobs.archives import wait_archived
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import Usage, measure
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.long_runs import progress_printer, temporary_pool
+from support.workloads.workload import Workload
 from unit.store.samples import write
 
 from kingbus_node.archive.select_archive import open_archive

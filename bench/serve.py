@@ -48,7 +48,7 @@ import pymysql
 from bench.figures import figure
 from bench.ingest import _MARIADB_OPTIONS, _OPTIONS, WORKLOADS
 from bench.live.usage import cpu_seconds, peak_megabytes, process_group, pss_megabytes
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

@@ -20,12 +20,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess, Placement
+from support.nodes.processes import NodeProcess, Placement
 from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
 from support.sites.router import Link
 from support.sites.sites import Sites
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text

@@ -14,8 +14,8 @@ import tempfile
 from pathlib import Path
 
 from bench.figures import figure
-from support.servers.nodes import NodeProcess
-from support.servers.processes import children, cpu_seconds
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children, cpu_seconds
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure

@@ -16,10 +16,10 @@ import time
 
 from bench.figures import figure, settle
 from bench.recovery import BULK, NO_REDO, Run, client_command, measure, memory_figure, start_archiving, time_pipeline
-from support.servers.archives import last_gtid, wait_gtids_archived
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.jobs.archives import last_gtid, wait_gtids_archived
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, undo_arguments

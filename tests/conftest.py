@@ -12,10 +12,22 @@ from support import outputs
 
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
-pytest.register_assert_rewrite("support.servers", "support.clusters", "support.filters")  # to show their values too
+# A failed assertion in these helpers shows its values too.
+pytest.register_assert_rewrite(
+    "support.clients",
+    "support.clusters",
+    "support.filters",
+    "support.jobs",
+    "support.manual",
+    "support.nodes",
+    "support.object_stores",
+    "support.servers",
+    "support.testbeds",
+    "support.workloads",
+)
 pytest_plugins = [
-    "support.servers.fixtures",
-    "support.servers.compatibility",
+    "support.testbeds.fixtures",
+    "support.manual.compatibility",
     "support.costs",
     "support.directories",
     "support.selection",

@@ -21,9 +21,9 @@ from bench.live.errors import BenchmarkError
 from bench.live.sysbench import DATABASE, TABLE, Sysbench
 from bench.live.usage import process_group, pss_megabytes
 from support.clusters.certificates import Authority
-from support.servers.chain import NO_GTIDS
+from support.nodes.processes import ClusterProcess
 from support.servers.groups import GROUP_REPLICATION_PLUGIN, MEMBERS, ReplicationGroup
-from support.servers.nodes import ClusterProcess
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort

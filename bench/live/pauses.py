@@ -17,8 +17,8 @@ from bench.live.deployment import Deployment, socket_of
 from bench.live.region import Region
 from bench.live.results import Pause
 from bench.live.sysbench import TABLE
-from support.servers.nodes import NodeProcess
-from support.servers.repeating import repeating
+from support.nodes.processes import NodeProcess
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.waiting import Timeout, wait_until
 

@@ -15,7 +15,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 from support.commands import run
-from support.servers.compatibility import name_of
+from support.manual.compatibility import name_of
 
 from clients.programs import java_tool
 from clients.recipes import USER

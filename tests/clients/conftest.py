@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.demo.servers.instance import Options
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from uuid import uuid4
 
-from support.servers.workload import Workload
+from support.workloads.workload import Workload
 
 from clients.programs import Program, ReaderSettings
 from kingbus_node.binlog.constants import Flavor

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 
 import yaml
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 from support.servers.query_accounts import set_up_account
 
 from kingbus_node.demo.waiting import wait_until

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.compatibility import Limit, Works
-from support.servers.raw import environment, remote
+from support.clients.raw import environment, remote
+from support.manual.compatibility import Limit, Works
+from support.testbeds.chain import Chain
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from support.servers.cdc_workload import source_name, write_common_kinds
-from support.servers.chain import Chain
-from support.servers.compatibility import OTHER_MYSQL, Limit, Works
-from support.servers.fixtures import Pool
-from support.servers.workload import Workload
+from support.manual.compatibility import OTHER_MYSQL, Limit, Works
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.cdc_workload import source_name, write_common_kinds
+from support.workloads.workload import Workload
 
 from clients.conftest import Chains
 from clients.programs import Program, ReaderSettings, go_mysql, mysql_binlog_connector_java, python_mysql_replication

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
-from support.servers.compatibility import name_of
+from support.manual.compatibility import name_of
 
 from clients.cdc_tools import (
     Canal,

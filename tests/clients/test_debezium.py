@@ -7,10 +7,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.cdc_workload import source_name, write_common_kinds
-from support.servers.compatibility import Works
+from support.manual.compatibility import Works
 from support.servers.switching import follow, promote
-from support.servers.workload import Workload
+from support.workloads.cdc_workload import source_name, write_common_kinds
+from support.workloads.workload import Workload
 
 from clients.conftest import Chains
 from clients.programs import debezium

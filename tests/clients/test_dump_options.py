@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.make import Maker
+from support.clients.raw import environment, remote
 from support.paths import ROOT
-from support.servers.chain import Chain
-from support.servers.proxy import CuttingProxy
-from support.servers.raw import environment, remote
+from support.testbeds.chain import Chain
+from support.testbeds.proxy import CuttingProxy
 from unit.serve.dumps import CAPABLE, ServedLog, by_position, with_positions
 
 from clients.conftest import Chains

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from support.servers.raw import Socket, dumping, file_command, gtid_command, read_packet
+from support.clients.raw import Socket, dumping, file_command, gtid_command, read_packet
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor

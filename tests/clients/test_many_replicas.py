@@ -13,13 +13,13 @@ from dataclasses import dataclass
 
 import pymysql
 import pytest
-from support.servers.chain import Chain
-from support.servers.compatibility import Works
-from support.servers.compressed import CompressedClient
-from support.servers.fixtures import Pool
-from support.servers.processes import peak_memory
-from support.servers.raw import file_command, gtid_command
-from support.servers.workload import Workload
+from support.clients.compressed import CompressedClient
+from support.clients.raw import file_command, gtid_command
+from support.manual.compatibility import Works
+from support.nodes.usage import peak_memory
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

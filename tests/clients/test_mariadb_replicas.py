@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import pytest
-from support.servers.compatibility import Works
-from support.servers.fixtures import Pool
+from support.manual.compatibility import Works
+from support.testbeds.fixtures import Pool
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.compare import differences

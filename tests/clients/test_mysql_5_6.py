@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.compatibility import Reads, Works
-from support.servers.fixtures import Pool
+from support.manual.compatibility import Reads, Works
+from support.nodes.processes import NodeProcess
 from support.servers.mysql56 import VERSION, Mysql56
-from support.servers.nodes import NodeProcess
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.chain import Chain
-from support.servers.compatibility import OTHER_MYSQL, Works
-from support.servers.fixtures import Pool
-from support.servers.workload import Workload
+from support.manual.compatibility import OTHER_MYSQL, Works
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, text

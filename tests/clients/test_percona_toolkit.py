@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.documents import blocks, statements
-from support.servers.workload import Workload
+from support.manual.documents import blocks, statements
+from support.testbeds.chain import Chain
 from support.tools import percona
+from support.workloads.workload import Workload
 
 SECTION = ("docs/reference/replicas.md", "## Percona Toolkit")
 DIFFERENCES_FOUND = 16

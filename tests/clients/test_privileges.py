@@ -13,11 +13,11 @@ import pytest
 import yaml
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.raw import file_command
-from support.servers.responses import run_statements
-from support.servers.workload import Workload
+from support.clients.raw import file_command
+from support.clients.responses import run_statements
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.commands import run
-from support.servers.compatibility import Works
+from support.manual.compatibility import Works
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor

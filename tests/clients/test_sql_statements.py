@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pymysql
 import pytest
-from support.servers.responses import SqlResponse, run_statements
+from support.clients.responses import SqlResponse, run_statements
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

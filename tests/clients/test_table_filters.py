@@ -8,11 +8,11 @@ import time
 from contextlib import closing, contextmanager
 
 import pytest
+from support.clients.passthrough import ONE_WORKER
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
-from support.servers.chain import Chain
-from support.servers.compatibility import name_of
-from support.servers.passthrough import ONE_WORKER
-from support.servers.workload import Workload
+from support.manual.compatibility import name_of
+from support.testbeds.chain import Chain
+from support.workloads.workload import Workload
 
 from clients.cdc_tools import Canal, Debezium, PythonMysqlReplication
 from clients.filtered_shop import (

@@ -9,9 +9,9 @@ import pytest
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.event import XidEvent
 from pymysqlreplication.row_event import RowsEvent, TableMapEvent
+from support.clients.passthrough import ONE_WORKER
 from support.failover.testbed import MARIADB, MYSQL
-from support.servers.compatibility import name_of
-from support.servers.passthrough import ONE_WORKER
+from support.manual.compatibility import name_of
 
 from clients.filtered_shop import FILTER, FilteredShop, compress
 from clients.programs import python_mysql_replication

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 from support.failover.testbed import MYSQL, MYSQL_8_0
-from support.servers.chain import NO_GTIDS
-from support.servers.compatibility import name_of
+from support.manual.compatibility import name_of
+from support.testbeds.chain import NO_GTIDS
 
 from clients.cdc_tools import Canal, Debezium
 from clients.recipes import NODE_PASSWORD, Recipes, add_user, create_source_account

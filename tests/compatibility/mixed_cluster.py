@@ -5,9 +5,9 @@ from __future__ import annotations
 import itertools
 
 from support.servers import semi_sync
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, local_status
 from compatibility.versions import LATEST, Version, VersionedNode, cluster_of

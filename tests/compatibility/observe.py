@@ -13,8 +13,8 @@ from typing import Any
 
 import pymysql
 from pymysql.constants import ER
-from support.servers.nodes import NodeProcess
-from support.servers.raw import file_command
+from support.clients.raw import file_command
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.api.binlogs import PurgeResult
 from kingbus_node.api.cluster import Member, Status

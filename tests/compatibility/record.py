@@ -18,12 +18,12 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from support.jobs.archives import wait_archived
 from support.paths import ROOT
-from support.servers.archives import wait_archived
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.long_runs import temporary_pool
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import temporary_pool
+from support.workloads.workload import Workload
 
 from compatibility.doubts import cause_doubt, compare
 from compatibility.observe import (

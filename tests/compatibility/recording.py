@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from support import tarballs
-from support.servers.nodes import Placement
+from support.nodes.processes import Placement
 
 from compatibility.versions import FIRST, WITH_DOUBTS, Version, VersionedNode
 from kingbus_node.demo.nodes.node_process import SourceServer

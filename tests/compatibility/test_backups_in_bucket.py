@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from support.commands import KINGBUS, kingbus, run
-from support.servers.archives import archive_status, wait_gtids_archived
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.object_store import ObjectStore
+from support.jobs.archives import archive_status, wait_gtids_archived
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from compatibility.versions import BEFORE_BACKUPS, Version, VersionedNode, cluster_of, released_environment
 from kingbus_node.binlog.constants import Flavor

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, address, contents, supervised
-from support.servers.archives import wait_gtids_archived
-from support.servers.fixtures import Pool
+from support.jobs.adding_replicas import Shop, address, contents, supervised
+from support.jobs.archives import wait_gtids_archived
+from support.testbeds.fixtures import Pool
 
 from compatibility.versions import WITH_CLONES, Version, earlier_ones_long, released_environment
 from kingbus_node.demo.dba import Dba

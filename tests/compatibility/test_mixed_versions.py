@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 
 import pytest
 from click.testing import CliRunner
-from support.servers.fixtures import Pool, _pool
+from support.testbeds.fixtures import Pool, _pool
 
 from compatibility.commands import SCENARIOS, switchover
 from compatibility.doubts import cause_doubt, compare, wait_not_promotable

@@ -18,11 +18,11 @@ import yaml
 from integration.undo.test_spare import ITEMS, STATEMENT, SpareSite
 from support.commands import KINGBUS, run
 from support.failover.rejoining import CHANGE, assert_equal_replica, rejoin, roles, start_stage, write_errant
-from support.servers.adding_replicas import Shop, address
-from support.servers.archives import wait_archived
-from support.servers.chain import NO_GTIDS
-from support.servers.restoring_into import channels, user_tables
-from support.servers.undo_site import UndoSite
+from support.jobs.adding_replicas import Shop, address
+from support.jobs.archives import wait_archived
+from support.jobs.restoring_into import channels, user_tables
+from support.jobs.undo_site import UndoSite
+from support.testbeds.chain import NO_GTIDS
 
 from compatibility.observe import TIMEOUT
 from compatibility.versions import (

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.archives import restoring, verify_archive
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.jobs.archives import restoring, verify_archive
+from support.nodes.processes import NodeProcess
+from support.testbeds.fixtures import Pool
 from support.tools import cache_directory
 
 from compatibility.observe import (

@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 
 import pytest
+from support.manual.installed import contents, machine, starts
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.paths import ROOT
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.installed import contents, machine, starts
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from compatibility.versions import (
     BEFORE_CLONES,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import NO_GTIDS, Chain
-from support.servers.workload import Workload
+from support.testbeds.chain import NO_GTIDS, Chain
+from support.workloads.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, has_copied_log, local_status, verify_log
 from compatibility.versions import BEFORE_BACKUPS, WITH_BACKUPS, Version, VersionedNode, cluster_of, earlier_ones_long

@@ -16,10 +16,10 @@ import pytest
 from support import tarballs
 from support.commands import run
 from support.forking.client import allow_release
+from support.nodes.processes import ClusterProcess, NodeProcess
+from support.nodes.usage import children
 from support.paths import ROOT
-from support.servers.fixtures import Pool
-from support.servers.nodes import ClusterProcess, NodeProcess
-from support.servers.processes import children
+from support.testbeds.fixtures import Pool
 from support.tools import cache_directory
 
 from kingbus_node.demo.nodes.node_process import Settings, SourceServer

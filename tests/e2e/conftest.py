@@ -11,7 +11,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from e2e.helpers import KubectlError, Machine, Release, Sandbox, create_namespace, environment, kubectl
 

@@ -20,13 +20,13 @@ from typing import TypeVar
 import yaml
 from support import outputs
 from support.kube.api import with_field
+from support.manual.documents import blocks
 from support.paths import ROOT
 from support.servers.account import credentials
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.repeating import repeating
-from support.servers.workload import Workload
+from support.testbeds.fixtures import Pool
 from support.tools import helm
+from support.workloads.repeating import repeating
+from support.workloads.workload import Workload
 
 from e2e.local.cluster import Cluster, cluster_directory
 from kingbus_node.demo.servers.compare import differences, table_sums

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from support.kube.shell import KubeShell
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from e2e.helpers import KubectlError, Sandbox, kubectl
 from e2e.restore_pods import MYSQL_IMAGE

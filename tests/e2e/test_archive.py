@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support.jobs.archives import last_gtid
 from support.kube.api import with_field
+from support.manual.documents import blocks
+from support.object_stores.object_store import ObjectStore
 from support.paths import ROOT
-from support.servers.archives import last_gtid
-from support.servers.documents import blocks
-from support.servers.object_store import ObjectStore
 
 from e2e import restore_pods
 from e2e.helpers import Sandbox, environment, items, kubectl

@@ -14,9 +14,9 @@ import pymysql
 import pytest
 import yaml
 from support import outputs
-from support.servers.documents import blocks
-from support.servers.object_store import ObjectStore
-from support.servers.repeating import repeating
+from support.manual.documents import blocks
+from support.object_stores.object_store import ObjectStore
+from support.workloads.repeating import repeating
 
 from e2e.helpers import Machine, Sandbox, create_namespace, environment, kubectl
 from e2e.shop import SCHEMA

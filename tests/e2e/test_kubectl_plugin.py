@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from e2e.helpers import TIMEOUT, Sandbox, environment
 from e2e.shop import Shop

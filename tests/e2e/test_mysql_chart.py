@@ -11,8 +11,8 @@ import pymysql
 import pytest
 import yaml
 from support import outputs
-from support.servers.documents import blocks
-from support.servers.object_store import ObjectStore
+from support.manual.documents import blocks
+from support.object_stores.object_store import ObjectStore
 
 from e2e.helpers import Sandbox, drained, environment, items
 from e2e.restore_pods import MYSQL_IMAGE

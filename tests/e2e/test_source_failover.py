@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from e2e.helpers import KubectlError, Machine, Release, Sandbox, drained
 from e2e.shop import SCHEMA, Application, Shop

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from e2e.helpers import KubectlError, Machine, Sandbox
 from e2e.shop import SCHEMA, Application, Shop

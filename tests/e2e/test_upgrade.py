@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 from support.kube.api import with_field
+from support.manual.documents import blocks
 from support.paths import ROOT
 from support.servers.account import credentials
-from support.servers.documents import blocks
 from support.tools import helm
 
 from e2e import previous_release

@@ -16,9 +16,9 @@ import pytest
 import yaml
 from support import outputs
 from support.commands import run
+from support.manual.documents import blocks
+from support.object_stores.object_store import ObjectStore
 from support.paths import ROOT
-from support.servers.documents import blocks
-from support.servers.object_store import ObjectStore
 
 from e2e.helpers import Machine, Release, Sandbox, environment, items
 from e2e.restore_pods import MYSQL_IMAGE

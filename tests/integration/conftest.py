@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.object_store import ObjectStore
-from support.servers.shell import Shell
+from support.manual.shell import Shell
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 

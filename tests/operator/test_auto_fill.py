@@ -9,7 +9,7 @@ import pytest
 import yaml
 from support.kube.api import minimal_cluster, with_field
 from support.kube.harness import apply_secret, new_harness
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.planning.observed import ServerView

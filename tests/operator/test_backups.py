@@ -10,7 +10,7 @@ import yaml
 from support.kube.api import Namespace, minimal_cluster, with_field
 from support.kube.harness import apply_secret, new_harness
 from support.kube.shell import KubeShell
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.commands import run
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 from support.tools import golang
 from support.tools.builds import ensure_built
 from unit.operator.failover_model import DB2, FailoverCluster

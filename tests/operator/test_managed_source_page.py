@@ -8,8 +8,8 @@ import yaml
 from support import outputs
 from support.commands import KINGBUS, kingbus, run
 from support.kube.api import Namespace, with_field
+from support.manual.documents import blocks
 from support.paths import ROOT
-from support.servers.documents import blocks
 from support.servers.providers import RDS, admin_option_file, start_service
 
 from kingbus_node.demo.waiting import wait_until

@@ -7,7 +7,7 @@ import asyncio
 import yaml
 from support.kube.api import Namespace, minimal_cluster
 from support.kube.harness import new_harness
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from kingbus_operator.planning.observed import dig
 

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from support.kube.api import Namespace
 from support.kube.shell import KubeShell
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 from support.servers.stock import StockServer
 
 from kingbus_node.cli import main

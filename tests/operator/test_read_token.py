@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.kube.harness import new_harness
 from support.kube.shell import KubeShell
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 
 from kingbus_node.cli.kubectl.credentials import Credentials, kubernetes_user, read_credentials
 from kingbus_node.demo.waiting import wait_until

@@ -17,7 +17,7 @@ from support.kube.deployed_operator import OperatorProcess, run_operator
 from support.kube.fake_controllers import delete_claim, delete_now, garbage_collector
 from support.kube.pods import NAME, Pods
 from support.servers.account import credentials
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up

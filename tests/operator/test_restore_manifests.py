@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 from support.kube.api import Namespace, minimal_cluster, with_field
+from support.manual.documents import blocks
 from support.paths import ROOT
-from support.servers.documents import blocks
 
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.util.client_programs import COPY_CLIENT

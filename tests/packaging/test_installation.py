@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from support import outputs
 from support.commands import run
+from support.manual.documents import blocks
 from support.paths import ROOT
-from support.servers.documents import blocks
 
 from kingbus_node.demo.ports import ReservedPort
 

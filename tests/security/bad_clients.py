@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Self
 
 import pymysql
-from support.servers.raw import COM_BINLOG_DUMP_GTID, file_command, gtid_command
+from support.clients.raw import COM_BINLOG_DUMP_GTID, file_command, gtid_command
 
 from kingbus_node.binlog.constants import MAX_PACKET
 from kingbus_node.dbserver.client.requests import semi_sync_ack

@@ -19,10 +19,10 @@ from schemathesis.specs.openapi.checks import (
     response_schema_conformance,
     status_code_conformance,
 )
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.processes import peak_memory, reset_peak_memory
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import peak_memory, reset_peak_memory
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_USER

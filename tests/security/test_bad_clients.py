@@ -11,10 +11,10 @@ from pathlib import Path
 import pymysql
 import pytest
 import yaml
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.processes import children, peak_memory, reset_peak_memory
-from support.servers.raw import dump, file_command
+from support.clients.raw import dump, file_command
+from support.nodes.usage import children, peak_memory, reset_peak_memory
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

@@ -10,13 +10,13 @@ import time
 from collections.abc import Sequence
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.processes import peak_memory, reset_peak_memory
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import peak_memory, reset_peak_memory
 from support.servers.semi_sync import OPTIONS
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings

@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from support.clusters.certificates import Authority
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.config.schema import SourceSettings, TlsMode
 from kingbus_node.dbserver.client.connection import ServerConnection

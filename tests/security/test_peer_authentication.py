@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.clusters.certificates import Authority
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates

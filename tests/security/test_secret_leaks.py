@@ -12,10 +12,10 @@ import pytest
 import requests
 import yaml
 from support.clusters.certificates import Authority
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.nodes import TOKEN, ClusterProcess, NodeProcess
-from support.servers.processes import children
+from support.nodes.processes import TOKEN, ClusterProcess, NodeProcess
+from support.nodes.usage import children
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates

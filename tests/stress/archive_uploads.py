@@ -19,17 +19,17 @@ import time
 from collections import Counter
 from contextlib import closing, suppress
 
+from support.jobs.archives import TINY_STORAGE, verify_archive, wait_archived, wait_purged_locally
+from support.nodes.processes import ClusterProcess
+from support.nodes.usage import peak_memory
+from support.object_stores.object_store import ObjectStore
+from support.object_stores.s3_proxy import Fault, S3Proxy
 from support.servers import semi_sync
-from support.servers.archives import TINY_STORAGE, verify_archive, wait_archived, wait_purged_locally
-from support.servers.chain import SOURCE, Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.nodes import ClusterProcess
-from support.servers.object_store import ObjectStore
-from support.servers.processes import peak_memory
-from support.servers.s3_proxy import Fault, S3Proxy
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until

@@ -12,12 +12,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pymysql
+from support.jobs.adding_replicas import supervised
 from support.killed_commands import Commands
-from support.servers.adding_replicas import supervised
-from support.servers.fixtures import Pool
+from support.object_stores.object_store import ObjectStore
+from support.object_stores.s3_proxy import Fault, S3Proxy
 from support.servers.keyring import with_keyring
-from support.servers.object_store import ObjectStore
-from support.servers.s3_proxy import Fault, S3Proxy
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.instance import Server

@@ -26,16 +26,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from support.forking.client import through_launcher
+from support.jobs.archives import wait_gtids_archived
+from support.object_stores.object_store import ObjectStore
 from support.random_data.dice import TRAITS, install_named_zone
 from support.random_data.objects import ACCOUNT_HOST
 from support.random_data.oracle import SYSTEM_SCHEMAS, Aspect, Contents, Subject, differences, read_contents
 from support.random_data.parts import Part, refusal
 from support.random_data.schema import RandomSchema, remove_schema
 from support.random_data.session import RawSession, quote_name
-from support.servers.archives import wait_gtids_archived
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.object_store import ObjectStore
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dialect import Dialect

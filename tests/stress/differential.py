@@ -34,8 +34,7 @@ from pathlib import Path
 from random import Random, randrange
 
 import pymysql
-from support.servers.chain import SOURCE, Chain
-from support.servers.dump_requests import (
+from support.clients.dump_requests import (
     Request,
     mariadb_by_gtid,
     mariadb_by_position,
@@ -43,11 +42,12 @@ from support.servers.dump_requests import (
     mysql_by_position,
     sort_gtid_list,
 )
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer
-from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
+from support.clients.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
 from support.servers.switching import promote, reset_binlogs
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, Flavor
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent

@@ -28,11 +28,11 @@ from support.failover.testbed import FailoverEnv, Rejoined
 from support.failover.workload import IRREVERSIBLE, SERVER_OPTIONS, Workload
 from support.forking import client as forking
 from support.killed_commands import Commands
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.random_changes import DATABASE
-from support.servers.random_changes import tables as random_tables
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
+from support.workloads.random_changes import DATABASE
+from support.workloads.random_changes import tables as random_tables
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
-from support.servers.long_runs import Report
+from support.testbeds.long_runs import Report
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server

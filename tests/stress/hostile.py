@@ -19,9 +19,9 @@ from security.source_faults import FAULTS, noise
 from security.test_bad_clients import run_abuse, start_chain
 from security.test_faulty_source import inject_fault, start_proxied_chain
 from security.test_secret_leaks import exercise_and_scan
-from support.servers.compare_files import assert_files_equal
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.processes import peak_memory
+from support.nodes.usage import peak_memory
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 

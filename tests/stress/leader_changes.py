@@ -15,7 +15,7 @@ from collections import defaultdict
 from contextlib import ExitStack, closing
 
 from support.failover.testbed import MYSQL, FailoverEnv, send_command
-from support.servers.long_runs import temporary_pool
+from support.testbeds.long_runs import temporary_pool
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.threads import in_thread

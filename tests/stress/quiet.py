@@ -16,8 +16,8 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import closing
 
 from support.failover.testbed import FailoverEnv
-from support.servers.chain import SOURCE
-from support.servers.long_runs import progress_printer, temporary_pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server

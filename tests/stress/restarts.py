@@ -10,8 +10,8 @@ import argparse
 from contextlib import ExitStack
 
 from support.failover.plain_restarts import crashes_seen, restart_source, start_topology, wait_settled
-from support.servers.chain import SOURCE
-from support.servers.long_runs import progress_printer, temporary_pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION

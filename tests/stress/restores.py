@@ -22,14 +22,14 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from support.jobs.archives import TINY_STORAGE, last_gtid, wait_gtids_archived
 from support.killed_commands import Commands
+from support.nodes.processes import NodeProcess
+from support.object_stores.object_store import ObjectStore
 from support.random_data.oracle import SYSTEM_SCHEMAS
-from support.servers.archives import TINY_STORAGE, last_gtid, wait_gtids_archived
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments, undo_arguments

@@ -15,7 +15,7 @@ from support.failover.faults import hold_commits
 from support.failover.healing import decoded, is_errant, transactions
 from support.failover.hook import run_hook
 from support.failover.testbed import FailoverEnv
-from support.servers.nodes import TOKEN, NodeProcess
+from support.nodes.processes import TOKEN, NodeProcess
 
 from kingbus_node.binlog.constants import BINLOG_MAGIC
 from kingbus_node.demo.servers.instance import Server

@@ -20,14 +20,14 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from click.testing import Result
+from support.jobs.archives import last_gtid, wait_gtids_archived
+from support.jobs.undo_site import advised_undo
 from support.random_data.dice import Dice
 from support.random_data.oracle import Contents, differences
 from support.random_data.schema import remove_schema
 from support.random_data.session import RawSession
-from support.servers.archives import last_gtid, wait_gtids_archived
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report
-from support.servers.undo_site import advised_undo
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report
 from unit.cli.runner import kingbus
 
 from kingbus_node.demo.dba import Dba, backup_arguments, undo_arguments

@@ -16,12 +16,12 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import chdir
 from typing import NamedTuple
 
+from support.jobs.archives import last_gtid
 from support.random_data.dice import ZONES, Dice, install_named_zone
 from support.random_data.schema import remove_schema
 from support.random_data.session import RawSession
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 from unit.cli.runner import kingbus
 
 from kingbus_node.binlog.constants import Flavor

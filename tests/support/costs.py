@@ -15,7 +15,7 @@ from time import monotonic  # bound early: some tests replace `time.monotonic`
 
 import pytest
 
-from support.servers.processes import children
+from support.nodes.usage import children
 
 _SHOWN = 15
 

@@ -6,7 +6,7 @@ import socket
 from contextlib import ExitStack, closing
 
 import pytest
-from support.servers.proxy import CuttingProxy
+from support.testbeds.proxy import CuttingProxy
 
 
 @pytest.fixture

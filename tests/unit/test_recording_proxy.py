@@ -6,8 +6,8 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+from support.clients.raw import COM_BINLOG_DUMP
 from support.filters.recording import RecordingProxy
-from support.servers.raw import COM_BINLOG_DUMP
 
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.wire.clone import packet

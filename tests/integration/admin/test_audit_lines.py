@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from support import audit_lines
-from support.servers.cluster_chain import ClusterChain
+from support.testbeds.cluster_chain import ClusterChain
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.constants import Flavor

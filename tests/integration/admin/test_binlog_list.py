@@ -7,9 +7,9 @@ from contextlib import closing
 from itertools import pairwise
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
 from support.servers.switching import reset_binlogs, start_candidate, switch_to
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.demo.waiting import wait_until
 

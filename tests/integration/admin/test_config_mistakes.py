@@ -5,7 +5,7 @@ from __future__ import annotations
 import pymysql
 import pytest
 from click.testing import CliRunner
-from support.servers.chain import Chain
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main

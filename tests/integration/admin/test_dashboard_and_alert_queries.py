@@ -24,11 +24,11 @@ from support.failover.healing import wait_rejoin, with_table
 from support.failover.rejoining import CHANGE, TABLE, crash, roles
 from support.failover.testbed import MARIADB, FailoverEnv
 from support.paths import ROOT
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.repeating import repeating
 from support.servers.semi_sync import OPTIONS
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 from support.tools import prometheus
+from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates

@@ -8,10 +8,10 @@ from contextlib import closing
 
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
+from support.clients import passthrough
+from support.clients.raw import gtid_command
 from support.commands import kingbus
-from support.servers import passthrough
-from support.servers.chain import Chain
-from support.servers.raw import gtid_command
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

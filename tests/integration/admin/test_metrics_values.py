@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.processes import children, command_line
-from support.servers.raw import gtid_command
+from support.clients.raw import gtid_command
+from support.nodes.usage import children, command_line
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

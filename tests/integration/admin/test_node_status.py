@@ -11,7 +11,7 @@ import pymysql
 import pytest
 from pymysql.cursors import DictCursor
 from support.commands import kingbus
-from support.servers.chain import Chain
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, text

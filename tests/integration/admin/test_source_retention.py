@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import urllib.request
 
+from support.nodes.status import source_status, status_rows
 from support.servers.providers import AZURE, OLD_RDS, start_service
-from support.servers.source_commands import source_status, status_rows
 
 from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until

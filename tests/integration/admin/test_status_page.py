@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 from support.tools.browser import Page, browser
 
 from kingbus_node.binlog.constants import Flavor

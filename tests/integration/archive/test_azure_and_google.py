@@ -6,10 +6,10 @@ import os
 import traceback
 
 import pytest
-from support.servers.archives import TINY_STORAGE, verify_archive, wait_purged_locally
-from support.servers.azurite import ACCOUNT, KEY, Azurite, signature
-from support.servers.chain import Chain
-from support.servers.gcs_stand_in import GcsStandIn, key_file, new_key
+from support.jobs.archives import TINY_STORAGE, verify_archive, wait_purged_locally
+from support.object_stores.azurite import ACCOUNT, KEY, Azurite, signature
+from support.object_stores.gcs_stand_in import GcsStandIn, key_file, new_key
+from support.testbeds.chain import Chain
 
 from kingbus_node.archive import bucket as bucket_module
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError

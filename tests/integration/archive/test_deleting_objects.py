@@ -7,9 +7,9 @@ import re
 from contextlib import closing
 
 import pytest
-from support.servers.minio import Minio
-from support.servers.s3_admin import create_versioned_bucket, signed_request
-from support.servers.s3_proxy import Fault, S3Proxy
+from support.object_stores.minio import Minio
+from support.object_stores.s3_admin import create_versioned_bucket, signed_request
+from support.object_stores.s3_proxy import Fault, S3Proxy
 from unit.backup.test_expiry import cluster as cluster
 from unit.backup.test_expiry import make as make
 from unit.backup.test_expiry import prune

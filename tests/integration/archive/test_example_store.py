@@ -6,8 +6,8 @@ import contextlib
 import subprocess
 
 import yaml
+from support.object_stores import object_store
 from support.paths import ROOT
-from support.servers import object_store
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.config.schema import ArchiveSettings

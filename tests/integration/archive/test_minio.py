@@ -10,7 +10,7 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
-from support.servers.archives import (
+from support.jobs.archives import (
     archive_status,
     restoring,
     verify_archive,
@@ -18,8 +18,8 @@ from support.servers.archives import (
     wait_archived,
     wait_purged_locally,
 )
-from support.servers.chain import Chain
-from support.servers.minio import Minio, make_certificates
+from support.object_stores.minio import Minio, make_certificates
+from support.testbeds.chain import Chain
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.binlog.constants import Flavor

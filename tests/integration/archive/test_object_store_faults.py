@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 from stress import archive_uploads
-from support.servers import semi_sync
-from support.servers.archives import (
+from support.clients.raw import dump, file_command
+from support.jobs.archives import (
     TINY_STORAGE,
     archive_status,
     restoring,
@@ -28,14 +28,14 @@ from support.servers.archives import (
     wait_archived,
     wait_purged_locally,
 )
-from support.servers.chain import SOURCE, Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
-from support.servers.raw import dump, file_command
-from support.servers.s3_proxy import Fault, S3Proxy
-from support.servers.workload import Workload
+from support.nodes.processes import NodeProcess
+from support.object_stores.object_store import ObjectStore
+from support.object_stores.s3_proxy import Fault, S3Proxy
+from support.servers import semi_sync
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 from unit.archive.buckets import objects_in
 from unit.restore.histories import archived, gtids_up_to
 

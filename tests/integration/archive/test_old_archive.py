@@ -6,9 +6,9 @@ import json
 from contextlib import closing
 
 import pytest
-from support.servers.aged_site import HOUR, AgedSite, utc
-from support.servers.old_archive import FILE_SECONDS, TABLE, take_sample
-from support.servers.restoring_into import ArchivedSource
+from support.jobs.aged_site import HOUR, AgedSite, utc
+from support.jobs.old_archive import FILE_SECONDS, TABLE, take_sample
+from support.jobs.restoring_into import ArchivedSource
 
 from kingbus_node.demo.servers.replication import executed_gtids
 

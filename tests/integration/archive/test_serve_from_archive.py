@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.archives import TINY_STORAGE, verify_archive
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.object_store import ObjectStore
+from support.jobs.archives import TINY_STORAGE, verify_archive
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import FilePosition

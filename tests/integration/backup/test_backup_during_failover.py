@@ -13,11 +13,11 @@ from click.testing import CliRunner, Result
 from support.failover.faults import promote_with_retry
 from support.failover.rejoining import CHANGE, TABLE, assert_equal_replica, crash, roles, waiting_commit
 from support.failover.testbed import MYSQL, FailoverEnv
-from support.servers.adding_replicas import supervised
-from support.servers.archives import wait_archived
+from support.jobs.adding_replicas import supervised
+from support.jobs.archives import wait_archived
+from support.jobs.clone_stages import at_end_of
 from support.servers.backup_accounts import create_backup_account
-from support.servers.clone_stages import at_end_of
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.compare import differences

@@ -15,13 +15,13 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 from support.commands import KINGBUS, kingbus, run
-from support.servers.archives import archive_status, restoring, verify_archive, wait_applied, wait_gtids_archived
+from support.jobs.archives import archive_status, restoring, verify_archive, wait_applied, wait_gtids_archived
+from support.object_stores.object_store import ObjectStore
 from support.servers.backup_accounts import create_backup_account
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
-from support.servers.long_query import long_query
-from support.servers.object_store import ObjectStore
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 from support.tools import mariadb_backup
+from support.workloads.long_query import long_query
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main

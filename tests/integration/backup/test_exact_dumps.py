@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 from support.servers.backup_accounts import create_backup_account
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS

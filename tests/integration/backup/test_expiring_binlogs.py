@@ -7,10 +7,10 @@ import os
 
 import pytest
 from compatibility.versions import BEFORE_CLONES, released_environment
-from support.servers.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
+from support.jobs.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
+from support.nodes.processes import execute
 from support.servers.backup_accounts import create_backup_account
-from support.servers.chain import SOURCE, Chain
-from support.servers.nodes import execute
+from support.testbeds.chain import SOURCE, Chain
 from unit.cli.runner import kingbus
 
 from kingbus_node.binlog.constants import Flavor

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.archives import archive_status
+from support.jobs.archives import archive_status
+from support.nodes.processes import NodeProcess
 from support.servers.backup_accounts import create_backup_account
-from support.servers.nodes import NodeProcess
 from unit.cli.runner import kingbus
 
 from kingbus_node.cli.progress import Progress

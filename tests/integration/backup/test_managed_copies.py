@@ -15,12 +15,12 @@ from unittest import mock
 
 import pytest
 from click.testing import CliRunner, Result
+from support.jobs.adding_replicas import Shop, address, reason_of
+from support.jobs.archives import wait_archived
 from support.servers import providers, semi_sync
-from support.servers.adding_replicas import Shop, address, reason_of
-from support.servers.archives import wait_archived
-from support.servers.chain import NO_GTIDS
-from support.servers.fixtures import Pool
 from support.servers.providers import ADMIN_PASSWORD, ADMIN_USER, AZURE, HEARTBEAT, OLD_RDS, RDS
+from support.testbeds.chain import NO_GTIDS
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main

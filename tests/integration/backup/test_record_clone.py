@@ -16,12 +16,12 @@ import pymysql
 import pytest
 import yaml
 from click.testing import CliRunner, Result
-from support.servers.archives import wait_gtids_archived
+from support.jobs.archives import wait_gtids_archived
+from support.jobs.clone_stages import at_end_of
 from support.servers.backup_accounts import create_backup_account
-from support.servers.clone_stages import at_end_of
-from support.servers.fixtures import Pool
 from support.servers.keyring import with_keyring
-from support.servers.repeating import repeating
+from support.testbeds.fixtures import Pool
+from support.workloads.repeating import repeating
 
 from kingbus_node.archive.backups import Backup, BackupStore
 from kingbus_node.archive.bucket import Bucket
@@ -257,7 +257,7 @@ def test_clone_gives_way_to_an_index_build_and_is_retried(site: Site) -> None:
 
 KILLED_BACKUP = """
 import os, signal
-from support.servers.clone_stages import at_end_of, clone
+from support.jobs.clone_stages import at_end_of, clone
 from kingbus_node.cli import main
 with at_end_of(clone.Stage.PAGES, lambda: os.kill(os.getpid(), signal.SIGKILL)):
     main()

@@ -12,11 +12,11 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner, Result
 from support.commands import kingbus
-from support.servers.adding_replicas import Shop, address, reason_of
-from support.servers.archives import archive_status, wait_archived
+from support.jobs.adding_replicas import Shop, address, reason_of
+from support.jobs.archives import archive_status, wait_archived
+from support.jobs.restoring_into import ArchivedSource
 from support.servers.backup_accounts import create_backup_account
-from support.servers.chain import NO_GTIDS
-from support.servers.restoring_into import ArchivedSource
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.archive.bucket import Bucket, BucketError

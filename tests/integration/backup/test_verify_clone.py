@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 from integration.backup.test_verify_backup import Site, backup
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import address, supervised
+from support.jobs.adding_replicas import address, supervised
 
 from kingbus_node.demo.servers.compare import table_sums
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.commands import run
-from support.servers.installed import contents, install, machine, starts
+from support.manual.installed import contents, install, machine, starts
 
 from kingbus_node.binlog.constants import Flavor
 

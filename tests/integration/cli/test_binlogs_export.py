@@ -7,10 +7,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.clients.raw import environment
 from support.commands import kingbus
-from support.servers.chain import Chain
-from support.servers.compare_files import first_difference
-from support.servers.raw import environment
+from support.testbeds.chain import Chain
+from support.testbeds.compare_files import first_difference
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text

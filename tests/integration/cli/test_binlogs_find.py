@@ -14,10 +14,10 @@ from contextlib import closing
 from urllib.parse import urlencode
 
 import pytest
+from support.clients.raw import environment
 from support.commands import kingbus
-from support.servers.chain import Chain
-from support.servers.raw import environment
 from support.servers.switching import start_candidate, switch_to
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.output import utc

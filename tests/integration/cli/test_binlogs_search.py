@@ -12,11 +12,11 @@ from functools import partial
 
 import pymysql
 import pytest
+from support.clients.logged_rows import logged_rows
 from support.commands import KINGBUS
-from support.servers.archives import wait_archived
-from support.servers.chain import Chain
-from support.servers.logged_rows import logged_rows
-from support.servers.workload import Workload
+from support.jobs.archives import wait_archived
+from support.testbeds.chain import Chain
+from support.workloads.workload import Workload
 from unit.cli.runner import kingbus
 
 from kingbus_node.binlog.collations import codec_of

@@ -7,9 +7,9 @@ import re
 from pathlib import Path
 
 import pytest
-from support.servers.installed import contents, install, machine, starts, trial
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.manual.installed import contents, install, machine, starts, trial
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner, Result
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.scraping import assert_prometheus_scrapes
-from support.servers.shell import MACHINES, Shell
+from support.manual.documents import blocks
+from support.manual.scraping import assert_prometheus_scrapes
+from support.manual.shell import MACHINES, Shell
+from support.testbeds.fixtures import Pool
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support import not_linux
 from support.commands import run
-from support.servers.adding_replicas import Shop, address
+from support.jobs.adding_replicas import Shop, address
 
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until

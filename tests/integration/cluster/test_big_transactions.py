@@ -5,9 +5,9 @@ and several minutes, so `make test` leaves it out.
 from __future__ import annotations
 
 import pytest
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.processes import peak_memory
+from support.nodes.usage import peak_memory
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import wait_caught_up

@@ -12,7 +12,7 @@ from stress.chaos.clients import rows_of
 from stress.chaos.record import compare
 from stress.chaos.rounds import run_round
 from stress.chaos.testbed import ChaosTestbed
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 

@@ -10,9 +10,9 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until

@@ -7,9 +7,9 @@ errant transactions. At the end, the binlogs of all nodes equal the source's byt
 from __future__ import annotations
 
 import pytest
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 from bench.sites import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, distant_sites, ensemble, members
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 from support.sites.sites import Sites
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.waiting import wait_until
 

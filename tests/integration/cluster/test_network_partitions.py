@@ -13,9 +13,9 @@ import pytest
 from stress.chaos.faults import FAULTS, Effect, RoundContext
 from stress.chaos.rounds import run_round
 from stress.chaos.testbed import TIMEOUT, ChaosTestbed
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 from support.sites.sites import Sites
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from support.servers.nodes import NodeProcess
-from support.servers.processes import children
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children
 
 from kingbus_node.config.loader import load
 from kingbus_node.demo.nodes.node_process import NodeFailed, Settings

@@ -28,7 +28,7 @@ from pymysql.cursors import Cursor
 from support.commands import run
 from support.manifests import Object, containers, find, mapping, mappings, pod_spec
 from support.servers.account import credentials
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from bench.heartbeats import ObservedLeader, readers
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 READERS = 80
 SECONDS = 16.0

@@ -8,8 +8,8 @@ from functools import partial
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
-from support.servers.long_query import long_query
-from support.servers.repeating import repeating
+from support.workloads.long_query import long_query
+from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings

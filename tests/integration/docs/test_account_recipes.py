@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from support.servers.documents import statements
+from support.manual.documents import statements
 
 from kingbus_node.demo.servers.instance import connect
 

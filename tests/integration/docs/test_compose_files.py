@@ -19,7 +19,7 @@ import pytest
 import yaml
 from support.commands import KINGBUS, run
 from support.paths import ROOT
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences

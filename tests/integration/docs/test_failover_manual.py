@@ -14,10 +14,10 @@ import pymysql
 import pytest
 import yaml
 from support import outputs
-from support.servers.adding_replicas import supervised
-from support.servers.documents import blocks
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.jobs.adding_replicas import supervised
+from support.manual.documents import blocks
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.servers.stock import StockServer, option_lines
 from support.tools import haproxy
 

@@ -12,11 +12,11 @@ from urllib.error import HTTPError
 import pymysql
 import pytest
 from pymysql.constants import ER
-from support.servers.adding_replicas import supervised
-from support.servers.documents import blocks
-from support.servers.installed import machine, starts
-from support.servers.repeating import repeating
-from support.servers.week import Administrator
+from support.jobs.adding_replicas import supervised
+from support.manual.documents import blocks
+from support.manual.installed import machine, starts
+from support.manual.week import Administrator
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.compare import differences

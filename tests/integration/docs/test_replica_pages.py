@@ -7,10 +7,10 @@ from contextlib import closing
 from pathlib import Path
 
 import yaml
-from support.servers.documents import blocks, statements
-from support.servers.fixtures import Pool
-from support.servers.manual_shop import ManualShop, ordered_items
-from support.servers.reader import Reader
+from support.manual.documents import blocks, statements
+from support.manual.manual_shop import ManualShop, ordered_items
+from support.manual.reader import Reader
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up

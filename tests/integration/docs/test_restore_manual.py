@@ -7,11 +7,11 @@ from contextlib import closing
 from datetime import datetime
 
 import pytest
-from support.servers.archives import last_gtid
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.manual_shop import ManualShop, ordered_items
-from support.servers.object_store import ObjectStore
+from support.jobs.archives import last_gtid
+from support.manual.documents import blocks
+from support.manual.manual_shop import ManualShop, ordered_items
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums

@@ -6,11 +6,11 @@ After each kind of source failure, the cluster reconnects and its replica conver
 from __future__ import annotations
 
 import pytest
+from support.manual.runbook import Runbook
 from support.servers.backups import backup, from_backup
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.runbook import Runbook
 from support.servers.switching import reset_binlogs, restore, snapshot
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up

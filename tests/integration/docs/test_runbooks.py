@@ -10,12 +10,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.manual.documents import blocks
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.paths import ROOT
-from support.servers.chain import SOURCE
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences

@@ -5,12 +5,12 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from support.servers import passthrough
-from support.servers.chain import Chain
-from support.servers.documents import blocks, statements
-from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_USER, USER
-from support.servers.workload import Workload
+from support.clients import passthrough
+from support.clients.passthrough import ONE_WORKER, PASSWORD, SOURCE_USER, USER
+from support.manual.documents import blocks, statements
+from support.testbeds.chain import Chain
 from support.tools import percona
+from support.workloads.workload import Workload
 
 
 @pytest.mark.long

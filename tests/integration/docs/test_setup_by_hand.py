@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 import pytest
-from support.servers.documents import blocks
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.manual.documents import blocks
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 
 PAGE = "docs/tasks/set-up-a-cluster-by-hand.md"
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import signal
 
 import pytest
-from support.servers.adding_replicas import supervised
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.jobs.adding_replicas import supervised
+from support.manual.documents import blocks
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.servers.stock import StockServer
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences

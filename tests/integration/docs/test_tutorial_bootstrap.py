@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.documents import blocks
-from support.servers.shell import Shell
+from support.manual.documents import blocks
+from support.manual.shell import Shell
 
 TUTORIAL = "docs/tutorials/one-machine.md"
 (SETUP,) = blocks(TUTORIAL, "## One node")

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from contextlib import closing
 
-from support.servers.archives import last_gtid
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.manual_shop import ManualShop, ordered_items
+from support.jobs.archives import last_gtid
+from support.manual.documents import blocks
+from support.manual.manual_shop import ManualShop, ordered_items
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import executed_gtids

@@ -8,8 +8,8 @@ import pytest
 from integration.docs.test_failover_manual import CHECK, FIRST, PROTECTED, Site
 from integration.failover.test_server_packages import ACCOUNT
 from integration.failover.test_server_packages import upgrade as run_package_script
-from support.servers.adding_replicas import supervised
-from support.servers.documents import blocks
+from support.jobs.adding_replicas import supervised
+from support.manual.documents import blocks
 from support.tools import haproxy
 
 from kingbus_node.demo.servers.compare import differences

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.reader import Reader
-from support.servers.scraping import MONITOR, assert_prometheus_scrapes
-from support.servers.shell import Shell
+from support.manual.reader import Reader
+from support.manual.scraping import MONITOR, assert_prometheus_scrapes
+from support.manual.shell import Shell
 
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until

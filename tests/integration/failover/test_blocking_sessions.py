@@ -9,7 +9,7 @@ import pytest
 from support.failover.healing import with_table
 from support.failover.rejoining import CHANGE, TABLE, roles
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, wait_unprotected_reason
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until

@@ -12,6 +12,7 @@ from pathlib import Path
 import pymysql
 import pytest
 from stress.failovers import Failovers
+from support.clients.raw import dumping, file_command
 from support.failover.faults import acknowledges, promote_with_retry
 from support.failover.testbed import (
     MARIADB,
@@ -24,9 +25,8 @@ from support.failover.testbed import (
     send_command,
     wait_unprotected_reason,
 )
-from support.servers.documents import statements
-from support.servers.fixtures import Pool
-from support.servers.raw import dumping, file_command
+from support.manual.documents import statements
+from support.testbeds.fixtures import Pool
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor

@@ -14,9 +14,9 @@ import pymysql
 import pytest
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
-from support.servers.documents import statements
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.manual.documents import statements
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.executor import RealExecutor

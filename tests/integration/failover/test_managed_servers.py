@@ -8,8 +8,8 @@ from pathlib import Path
 import pymysql
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Failover, SourceSettings

@@ -13,7 +13,7 @@ from support.failover.bad_disk import broken_disk, with_breakable_disk
 from support.failover.commits import wait_commits
 from support.failover.healing import wait_rejoin
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, ProxiedServer, execute_quietly, has_waiting_commit
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.waiting import wait_until

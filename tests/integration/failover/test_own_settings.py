@@ -10,8 +10,8 @@ from contextlib import closing, suppress
 import pymysql
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, has_waiting_commit, supervised
+from support.manual.shell import Shell
 from support.paths import ROOT
-from support.servers.shell import Shell
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor

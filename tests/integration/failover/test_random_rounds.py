@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from stress.drawn.run import RandomRun
 from support.failover.testbed import MARIADB, MYSQL
-from support.servers.long_runs import progress_printer
+from support.testbeds.long_runs import progress_printer
 
 
 @pytest.mark.long

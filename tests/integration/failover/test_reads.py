@@ -14,8 +14,8 @@ from support.commands import kingbus
 from support.failover.hook import run_hook
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command, wait_unprotected_reason
 from support.servers.domains import try_delete_domain, write_in_domain
-from support.servers.repeating import repeating
 from support.tools import haproxy
+from support.workloads.repeating import repeating
 
 from kingbus_node.dbserver.managed.change_check import ChangeCheck
 from kingbus_node.demo.servers.managed import APPLICATION, accounts

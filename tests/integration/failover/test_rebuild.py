@@ -37,8 +37,8 @@ from support.failover.rejoining import (
     write_to_replica,
 )
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
+from support.jobs.adding_replicas import supervised
 from support.killed_commands import Commands
-from support.servers.adding_replicas import supervised
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments

@@ -6,7 +6,7 @@ import pytest
 import yaml
 from support.commands import kingbus
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
 from kingbus_node.demo.waiting import wait_until

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import click
 import pymysql
 import pytest
+from support.clients.raw import dumping, file_command, read_packet
 from support.commands import kingbus, run
 from support.failover.faults import promote_with_retry
 from support.failover.rejoining import (
@@ -35,8 +36,7 @@ from support.failover.rejoining import (
     write_errant,
 )
 from support.failover.testbed import MARIADB, CommandRefused, channel
-from support.servers.raw import dumping, file_command, read_packet
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.markers import PROVISION_LOCK, Mark

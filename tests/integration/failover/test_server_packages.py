@@ -13,7 +13,7 @@ import pytest
 from support.commands import KINGBUS, kingbus, run
 from support.failover.rejoining import CHANGE, TABLE, assert_equal_replica, crash, rejoin, roles, start_stage
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
-from support.servers.documents import blocks, statements
+from support.manual.documents import blocks, statements
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION, START_FENCED

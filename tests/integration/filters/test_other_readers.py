@@ -6,15 +6,15 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from support.clients.raw import environment, remote
 from support.commands import run
 from support.filters.markers import marked_tables, occurring
 from support.filters.model import random_filter
 from support.filters.recording import readable, split_events
 from support.filters.testbed import FilterTestbed, contents
 from support.filters.workload import MarkedWorkload
-from support.servers.archives import TINY_STORAGE, wait_purged_locally
-from support.servers.chain import SOURCE
-from support.servers.raw import environment, remote
+from support.jobs.archives import TINY_STORAGE, wait_purged_locally
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, connect

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pymysql
 import pytest
+from support.clients.passthrough import ONE_WORKER, rows
 from support.filters.testbed import FilterTestbed
-from support.servers.chain import SOURCE
-from support.servers.passthrough import ONE_WORKER, rows
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD

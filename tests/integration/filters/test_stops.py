@@ -8,10 +8,10 @@ import pytest
 from support.filters.markers import marked_tables, marker
 from support.filters.model import Table
 from support.filters.recording import ZLIB_EVENTS, event_type
-from support.servers.archives import last_gtid
-from support.servers.chain import NO_GTIDS, SOURCE
-from support.servers.repeating import repeating
+from support.jobs.archives import last_gtid
 from support.servers.switching import replica_keyword
+from support.testbeds.chain import NO_GTIDS, SOURCE
+from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.demo.servers.replication import FilePosition, caught_up, executed_gtids, status, wait_caught_up

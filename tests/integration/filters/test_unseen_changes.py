@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.archives import last_gtid
-from support.servers.chain import SOURCE
+from support.jobs.archives import last_gtid
 from support.servers.switching import replica_keyword
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import caught_up, executed_gtids, status, wait_caught_up

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 
 import pytest
-from support.servers.constant_logins import accepts, denied_logins, log_denied_logins
+from support.clients.constant_logins import accepts, denied_logins, log_denied_logins
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

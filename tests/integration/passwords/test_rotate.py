@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pymysql
 import pytest
-from support.servers.chain import SOURCE
-from support.servers.constant_logins import accepts, denied_logins, log_denied_logins, log_in, repeating
-from support.servers.installed import install, trial
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.clients.constant_logins import accepts, denied_logins, log_denied_logins, log_in, repeating
+from support.manual.installed import install, trial
+from support.manual.reader import Reader
+from support.manual.shell import Shell
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import RefusedError

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from support.servers.shell import Shell
+from support.manual.shell import Shell
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor

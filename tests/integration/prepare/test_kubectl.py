@@ -9,7 +9,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 from support.commands import run
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 
 from kingbus_node.cli import main
 from kingbus_node.demo.servers.compare import differences

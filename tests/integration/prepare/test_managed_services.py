@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.preparing import (
+from support.jobs.preparing import (
     CONFIGURATION,
     assert_nodes_can_read,
     assert_password_is_in_no_binlog,

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.groups import GaleraCluster, ReplicationGroup
-from support.servers.preparing import (
+from support.jobs.preparing import (
     CONFIGURATION,
     assert_nodes_can_read,
     assert_password_is_in_no_binlog,
     run_prepare,
 )
+from support.servers.groups import GaleraCluster, ReplicationGroup
 from support.servers.stock import StockServer
 
 from kingbus_node.binlog.constants import Flavor

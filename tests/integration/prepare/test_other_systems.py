@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner
-from support.servers.preparing import CONFIGURATION, state
+from support.jobs.preparing import CONFIGURATION, state
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.cli import main

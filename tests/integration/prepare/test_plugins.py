@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from pymysql.constants import COMMAND
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.cli import main
 from kingbus_node.cli.job import WORK_LEFT

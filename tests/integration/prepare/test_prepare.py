@@ -15,8 +15,8 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 from support.clusters.certificates import Authority
-from support.servers.chain import NO_GTIDS
 from support.servers.stock import StockServer, option_lines
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.cli import main
 from kingbus_node.cli.job import WORK_LEFT

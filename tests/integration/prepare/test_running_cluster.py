@@ -10,12 +10,12 @@ from contextlib import closing, contextmanager, suppress
 import pymysql
 import pytest
 from click.testing import CliRunner
-from support.servers.adding_replicas import supervised
-from support.servers.fixtures import Pool
-from support.servers.installed import trial
-from support.servers.reader import Reader
-from support.servers.shell import Shell
+from support.jobs.adding_replicas import supervised
+from support.manual.installed import trial
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.servers.stock import StockServer
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.cli import main
 from kingbus_node.config.loader import load

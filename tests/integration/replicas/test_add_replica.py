@@ -10,10 +10,10 @@ from types import SimpleNamespace
 from unittest import mock
 
 import pytest
-from support.servers.adding_replicas import RELEASES, STOCK_MYSQL, Shop, address, reason_of, supervised
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import channels
-from support.servers.workload import Workload
+from support.jobs.adding_replicas import RELEASES, STOCK_MYSQL, Shop, address, reason_of, supervised
+from support.jobs.restoring_into import channels
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.session import DbaSession

@@ -10,9 +10,9 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, add_with_kills, address, reason_of, supervised
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import channels
+from support.jobs.adding_replicas import Shop, add_with_kills, address, reason_of, supervised
+from support.jobs.restoring_into import channels
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.ports import ReservedPort

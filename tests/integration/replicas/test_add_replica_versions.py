@@ -6,9 +6,9 @@ import os
 
 import pytest
 from support.commands import run
-from support.servers.adding_replicas import STOCK_MYSQL, Shop, address, reason_of
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import reason
+from support.jobs.adding_replicas import STOCK_MYSQL, Shop, address, reason_of
+from support.jobs.restoring_into import reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import Reason
 

@@ -9,8 +9,8 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import STOCK_MYSQL, Shop, add_with_kills, address, reason_of, supervised
-from support.servers.fixtures import Pool
+from support.jobs.adding_replicas import STOCK_MYSQL, Shop, add_with_kills, address, reason_of, supervised
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.servers.instance import Server

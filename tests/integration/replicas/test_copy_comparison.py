@@ -9,8 +9,8 @@ from unittest import mock
 
 import pymysql
 import pytest
-from support.servers.adding_replicas import Shop, address, reason_of, supervised
-from support.servers.fixtures import Pool
+from support.jobs.adding_replicas import Shop, address, reason_of, supervised
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from support.servers.adding_replicas import STOCK_MYSQL, Shop, address, reason_of
-from support.servers.fixtures import Pool
+from support.jobs.adding_replicas import STOCK_MYSQL, Shop, address, reason_of
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.cli import main
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

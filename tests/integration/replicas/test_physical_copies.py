@@ -12,11 +12,11 @@ from unittest import mock
 
 import pytest
 from support.commands import run
-from support.servers.adding_replicas import Shop, add_with_kills, contents, reason_of
-from support.servers.fixtures import Pool
-from support.servers.installed import trial
-from support.servers.restoring_into import channels
-from support.servers.shell import Shell
+from support.jobs.adding_replicas import Shop, add_with_kills, contents, reason_of
+from support.jobs.restoring_into import channels
+from support.manual.installed import trial
+from support.manual.shell import Shell
+from support.testbeds.fixtures import Pool
 from support.tools import mariadb_backup
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

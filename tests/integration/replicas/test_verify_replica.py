@@ -15,10 +15,10 @@ import pymysql
 import pytest
 from click.testing import CliRunner, Result
 from support.filters.testbed import FilterTestbed
-from support.servers.adding_replicas import address
-from support.servers.chain import NO_GTIDS
-from support.servers.fixtures import LEAN_MYSQL, Pool
+from support.jobs.adding_replicas import address
 from support.servers.switching import replica_keyword
+from support.testbeds.chain import NO_GTIDS
+from support.testbeds.fixtures import LEAN_MYSQL, Pool
 
 from kingbus_node.cli import main
 from kingbus_node.dbserver.dba.login import Login

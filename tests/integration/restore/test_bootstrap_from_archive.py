@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support import outputs
-from support.servers.archives import TINY_STORAGE, verify_archive, wait_archived
-from support.servers.chain import SOURCE, Chain
-from support.servers.documents import blocks
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
-from support.servers.workload import Workload
+from support.jobs.archives import TINY_STORAGE, verify_archive, wait_archived
+from support.manual.documents import blocks
+from support.nodes.processes import NodeProcess
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main

@@ -5,8 +5,8 @@ from __future__ import annotations
 from unittest import mock
 
 import pytest
-from support.servers.adding_replicas import Shop
-from support.servers.restoring_into import RELEASES, interrupt_at, reason, user_tables
+from support.jobs.adding_replicas import Shop
+from support.jobs.restoring_into import RELEASES, interrupt_at, reason, user_tables
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.clusters.certificates import Authority
 from support.commands import KINGBUS, run
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.login import ClientProgram, Login

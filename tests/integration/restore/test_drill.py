@@ -7,9 +7,9 @@ import shlex
 import pytest
 import yaml
 from support.commands import KINGBUS, run
+from support.jobs.adding_replicas import address, supervised
+from support.jobs.restoring_into import ArchivedSource
 from support.paths import ROOT
-from support.servers.adding_replicas import address, supervised
-from support.servers.restoring_into import ArchivedSource
 
 
 @pytest.mark.parametrize(

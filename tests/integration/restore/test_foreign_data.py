@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 from integration.restore.test_continued_load import ending_at_the_last_moment
-from support.servers.adding_replicas import Shop
-from support.servers.archives import last_gtid
-from support.servers.restoring_into import reason, user_tables
+from support.jobs.adding_replicas import Shop
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import reason, user_tables
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.restore import into

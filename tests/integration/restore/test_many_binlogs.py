@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import NO_GTIDS
-from support.servers.restoring_into import ArchivedSource, user_tables
+from support.jobs.restoring_into import ArchivedSource, user_tables
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.select_archive import open_archive

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 from support.commands import run
-from support.servers.adding_replicas import Shop, reason_of
+from support.jobs.adding_replicas import Shop, reason_of
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.archives import (
+from support.jobs.archives import (
     TINY_STORAGE,
     last_gtid,
     restoring,
@@ -22,12 +22,12 @@ from support.servers.archives import (
     wait_archived,
     wait_gtids_archived,
 )
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.object_store import ObjectStore
-from support.servers.shell import Shell
+from support.manual.shell import Shell
+from support.nodes.processes import NodeProcess
+from support.object_stores.object_store import ObjectStore
 from support.servers.switching import promote, purge, start_candidate, switch_to
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort

@@ -6,9 +6,9 @@ import json
 
 from integration.restore.test_total_loss import INSERT, ROWS, SHOP, name, start_like_the_example, wait_verdict
 from support.commands import kingbus
-from support.servers.adding_replicas import supervised
-from support.servers.archives import wait_gtids_archived
-from support.servers.restoring_into import channels
+from support.jobs.adding_replicas import supervised
+from support.jobs.archives import wait_gtids_archived
+from support.jobs.restoring_into import channels
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import START_FENCED, failover_settings

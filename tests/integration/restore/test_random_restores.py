@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from stress.restores import Restores
-from support.servers.fixtures import Pool
-from support.servers.object_store import ObjectStore
+from support.object_stores.object_store import ObjectStore
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 

@@ -10,10 +10,10 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, address, contents, supervised
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import channels, reason
+from support.jobs.adding_replicas import Shop, address, contents, supervised
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import channels, reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

@@ -13,9 +13,9 @@ from unittest import mock
 import pymysql
 import pytest
 from support.commands import run
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.archive.ranges import end_state

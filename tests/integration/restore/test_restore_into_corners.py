@@ -6,9 +6,9 @@ import shutil
 import subprocess
 
 import pytest
-from support.servers.archives import last_gtid, verify_archive
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import RELEASES, ArchivedSource, reason
+from support.jobs.archives import last_gtid, verify_archive
+from support.jobs.restoring_into import RELEASES, ArchivedSource, reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.servers.compare import table_sums

@@ -6,7 +6,7 @@ import re
 
 import pytest
 from support.commands import run
-from support.servers.archives import restoring, wait_gtids_archived
+from support.jobs.archives import restoring, wait_gtids_archived
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dialect import quote

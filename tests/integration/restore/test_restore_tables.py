@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason, user_tables
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason, user_tables
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

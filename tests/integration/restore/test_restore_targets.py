@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 from support.commands import kingbus, run
-from support.servers.archives import last_gtid, restoring, verify_archive, wait_archived, wait_gtids_archived
-from support.servers.chain import SOURCE
+from support.jobs.archives import last_gtid, restoring, verify_archive, wait_archived, wait_gtids_archived
 from support.servers.slow_clock import set_clock_back, with_settable_clock
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, address, reason_of
-from support.servers.archives import last_gtid
-from support.servers.restoring_into import RELEASES, channels, interrupt_at, reason, user_tables
+from support.jobs.adding_replicas import Shop, address, reason_of
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import RELEASES, channels, interrupt_at, reason, user_tables
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.ports import ReservedPort

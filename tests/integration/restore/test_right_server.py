@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from support.servers.adding_replicas import Shop, reason_of
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import reason
+from support.jobs.adding_replicas import Shop, reason_of
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.select_archive import open_archive

@@ -10,10 +10,10 @@ from unittest import mock
 
 import pytest
 from support.commands import run
-from support.servers.adding_replicas import Shop, reason_of
-from support.servers.archives import last_gtid
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import reason
+from support.jobs.adding_replicas import Shop, reason_of
+from support.jobs.archives import last_gtid
+from support.jobs.restoring_into import reason
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import BINLOG_MAGIC, Flavor
 from kingbus_node.dbserver.dba.channel import remove_channels

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner
 from support.commands import KINGBUS
-from support.servers.restoring_into import ArchivedSource, Watcher, reason, user_tables
+from support.jobs.restoring_into import ArchivedSource, Watcher, reason, user_tables
 from unit.restore.test_cold_storage import cold  # noqa: F401
 
 from kingbus_node.archive import patient_bucket

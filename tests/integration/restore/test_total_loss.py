@@ -10,10 +10,10 @@ from contextlib import contextmanager, nullcontext
 import pytest
 from integration.restore.test_bootstrap_from_archive import lose_disks
 from support.commands import kingbus
-from support.servers.adding_replicas import supervised
-from support.servers.archives import archive_status, wait_gtids_archived
-from support.servers.installed import install
-from support.servers.shell import Shell
+from support.jobs.adding_replicas import supervised
+from support.jobs.archives import archive_status, wait_gtids_archived
+from support.manual.installed import install
+from support.manual.shell import Shell
 from support.servers.stock import StockServer
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER

@@ -11,11 +11,11 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, address, reason_of
-from support.servers.archives import verify_archive, wait_archived
-from support.servers.chain import NO_GTIDS
-from support.servers.fixtures import Pool
-from support.servers.restoring_into import channels, reason, user_tables
+from support.jobs.adding_replicas import Shop, address, reason_of
+from support.jobs.archives import verify_archive, wait_archived
+from support.jobs.restoring_into import channels, reason, user_tables
+from support.testbeds.chain import NO_GTIDS
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.markers import PROVISION_LOCK

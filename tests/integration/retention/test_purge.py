@@ -8,10 +8,10 @@ import pymysql
 import pytest
 from pymysql.err import MySQLError as ClientError
 from support.commands import kingbus
-from support.servers.archives import wait_purged_locally
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.jobs.archives import wait_purged_locally
+from support.nodes.processes import NodeProcess
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text

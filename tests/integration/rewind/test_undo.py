@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 
 import pytest
-from support.servers.undoing import MARIADB, MYSQL, contents, logging, session_on, undo
+from support.jobs.undoing import MARIADB, MYSQL, contents, logging, session_on, undo
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.observer import Observer

@@ -12,9 +12,9 @@ from random import Random
 import pymysql
 import pytest
 from pymysql.constants import ER
-from support.servers import random_changes
-from support.servers.random_changes import DATABASE
-from support.servers.undoing import MARIADB, MYSQL, contents, logging, session_on, undo
+from support.jobs.undoing import MARIADB, MYSQL, contents, logging, session_on, undo
+from support.workloads import random_changes
+from support.workloads.random_changes import DATABASE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle

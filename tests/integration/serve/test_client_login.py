@@ -10,10 +10,10 @@ import yaml
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
 from support.commands import run
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.workload import Workload
+from support.nodes.processes import NodeProcess
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort

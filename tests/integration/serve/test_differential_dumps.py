@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from stress.differential import check
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 

@@ -14,10 +14,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.processes import peak_memory
-from support.servers.raw import fetch_files
+from support.clients.raw import fetch_files
+from support.nodes.usage import peak_memory
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text

@@ -6,10 +6,10 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.fixtures import Pool
-from support.servers.raw import environment, remote
+from support.clients.raw import environment, remote
+from support.testbeds.chain import Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until

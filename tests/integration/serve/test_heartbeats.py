@@ -6,7 +6,7 @@ import os
 import signal
 
 import pytest
-from support.servers.chain import Chain
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

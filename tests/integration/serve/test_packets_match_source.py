@@ -13,10 +13,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, Packet, dump, file_command, gtid_command
-from support.servers.workload import PACKET_LIMIT, Workload
+from support.clients.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, Packet, dump, file_command, gtid_command
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, Flavor, type_name
 from kingbus_node.binlog.gtid import GtidSet

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from support.servers import passthrough
-from support.servers.chain import Chain
-from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, rows
-from support.servers.raw_client import RawClient
+from support.clients import passthrough
+from support.clients.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, rows
+from support.clients.raw_client import RawClient
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers import instance

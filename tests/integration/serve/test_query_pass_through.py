@@ -11,12 +11,12 @@ import pymysql
 import pytest
 import yaml
 from pymysql.constants import CLIENT
-from support.servers import passthrough, raw
-from support.servers.chain import SOURCE, Chain
-from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
-from support.servers.processes import peak_memory, reset_peak_memory
-from support.servers.source_commands import wait_source_status
+from support.clients import passthrough, raw
+from support.clients.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
+from support.nodes.status import wait_source_status
+from support.nodes.usage import peak_memory, reset_peak_memory
 from support.servers.switching import start_candidate, switch_to
+from support.testbeds.chain import SOURCE, Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER

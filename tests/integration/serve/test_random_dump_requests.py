@@ -1,6 +1,6 @@
 """A log imported from a real server's binlog files answers any dump request with the same packets as the server.
 
-Requests are generated from a seed (`support.servers.dump_requests`). Permitted differences:
+Requests are generated from a seed (`support.clients.dump_requests`). Permitted differences:
 
 1. The order of the domains in an artificial GTID_LIST: MariaDB uses the order of an in-memory hash table.
 2. A position inside an event whose bytes look like another event: the server sends them, and Kingbus refuses. Such
@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support.servers.dump_requests import (
+from support.clients.dump_requests import (
     Request,
     mariadb_by_gtid,
     mariadb_by_position,
@@ -25,9 +25,9 @@ from support.servers.dump_requests import (
     mysql_by_position,
     sort_gtid_list,
 )
-from support.servers.fixtures import Pool
-from support.servers.raw import Dump, Packet, dump
-from support.servers.workload import PACKET_LIMIT, Workload
+from support.clients.raw import Dump, Packet, dump
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import PACKET_LIMIT, Workload
 from unit.serve.binlogs import events_of
 from unit.serve.dumps import ServedLog
 

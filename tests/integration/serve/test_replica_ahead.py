@@ -7,11 +7,11 @@ import urllib.request
 from dataclasses import dataclass
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.nodes import ClusterProcess, NodeProcess
-from support.servers.raw import Dump, dump, file_command, gtid_command
-from support.servers.workload import Workload
+from support.clients.raw import Dump, dump, file_command, gtid_command
+from support.nodes.processes import ClusterProcess, NodeProcess
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet

@@ -10,11 +10,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.nodes import NodeProcess
-from support.servers.raw import dump, environment, fetch_files, file_command, remote
-from support.servers.repeating import repeating
+from support.clients.raw import dump, environment, fetch_files, file_command, remote
+from support.nodes.processes import NodeProcess
 from support.servers.switching import follow, restart_receiver, start_candidate, switch_to
+from support.testbeds.chain import Chain
+from support.workloads.repeating import repeating
 from unit.serve.binlogs import events_of
 
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.compatibility import Reads
-from support.servers.fixtures import Pool
-from support.servers.processes import peak_memory
-from support.servers.workload import PACKET_LIMIT
+from support.manual.compatibility import Reads
+from support.nodes.usage import peak_memory
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import PACKET_LIMIT
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences

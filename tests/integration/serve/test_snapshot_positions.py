@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pymysql
 import pytest
-from support.servers import passthrough, raw
-from support.servers.chain import SOURCE, Chain
-from support.servers.cluster_chain import ClusterChain
-from support.servers.passthrough import ONE_WORKER, connect, query, rows
-from support.servers.source_commands import wait_source_status
+from support.clients import passthrough, raw
+from support.clients.passthrough import ONE_WORKER, connect, query, rows
+from support.nodes.status import wait_source_status
 from support.servers.switching import reset_binlogs, start_candidate, switch_to
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.cluster_chain import ClusterChain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up

@@ -7,8 +7,8 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from support.servers.chain import Chain
 from support.servers.switching import start_candidate, switch_to
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.archives import wait_archived
-from support.servers.restoring_into import ArchivedSource
+from support.jobs.archives import wait_archived
+from support.jobs.restoring_into import ArchivedSource
 from support.servers.switching import follow, promote
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from support.clusters.certificates import Authority
-from support.servers.compatibility import OTHER_MYSQL, Reads
-from support.servers.fixtures import Pool
-from support.servers.ingest import SEMI_SYNC, Ingest
-from support.servers.workload import PACKET_LIMIT, Workload
+from support.manual.compatibility import OTHER_MYSQL, Reads
+from support.nodes.ingest import SEMI_SYNC, Ingest
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options

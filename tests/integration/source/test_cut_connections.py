@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.fixtures import Pool
-from support.servers.proxy import CuttingProxy
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
+from support.testbeds.proxy import CuttingProxy
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate

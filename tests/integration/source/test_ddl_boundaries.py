@@ -8,9 +8,9 @@ from itertools import product
 import pytest
 from support.binlogs.captured import split_file
 from support.binlogs.make import block
-from support.servers.chain import Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.transactions import TransactionTracker

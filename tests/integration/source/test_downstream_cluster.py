@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 from support.servers.switching import promote, restart_receiver
+from support.testbeds.chain import Chain
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences

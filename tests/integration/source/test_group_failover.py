@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from support.servers.archives import wait_gtids_archived
-from support.servers.followed_group import FollowedGroup
+from support.jobs.archives import wait_gtids_archived
 from support.servers.groups import GaleraCluster, ReplicationGroup
+from support.testbeds.followed_group import FollowedGroup
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server

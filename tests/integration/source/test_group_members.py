@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from compatibility.versions import BEFORE_UNDO, Version, VersionedNode, cluster_of
-from support.servers.followed_group import FollowedGroup
 from support.servers.groups import GALERA_DOMAIN, GaleraCluster, ReplicationGroup
+from support.testbeds.followed_group import FollowedGroup
 
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 
 from support.commands import kingbus
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
-from support.servers.source_commands import source_status, wait_source_status
+from support.nodes.status import source_status, wait_source_status
 from support.servers.switching import restart_receiver, restore, snapshot
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

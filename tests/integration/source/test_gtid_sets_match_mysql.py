@@ -9,7 +9,7 @@ import pytest
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 from pymysql.err import MySQLError
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid

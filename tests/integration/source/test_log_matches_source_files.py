@@ -10,10 +10,10 @@ import random
 from pathlib import Path
 
 import pytest
-from support.servers.compatibility import OTHER_MYSQL, Reads
-from support.servers.fixtures import Pool
-from support.servers.ingest import SEMI_SYNC, Ingest, RunningIngest
-from support.servers.workload import PACKET_LIMIT, Workload
+from support.manual.compatibility import OTHER_MYSQL, Reads
+from support.nodes.ingest import SEMI_SYNC, Ingest, RunningIngest
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Flavor
 from kingbus_node.binlog.scan import EVENT_AT

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.workloads.workload import Workload
 
 from kingbus_node.config.schema import Failover, SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from support.commands import kingbus, run
-from support.servers.chain import SOURCE
-from support.servers.source_commands import source_status, status_rows, wait_source_status
+from support.nodes.status import source_status, status_rows, wait_source_status
 from support.servers.switching import follow, promote
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

@@ -6,8 +6,8 @@ import re
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.chain import SOURCE
 from support.servers.switching import follow, promote
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.config.loader import load
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.compatibility import name_of
+from support.manual.compatibility import name_of
 from support.servers.semi_sync import NEVER, variable, wait_for_node
 from support.servers.switching import switch_to
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.workloads.workload import Workload
 
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until

@@ -8,10 +8,10 @@ from contextlib import closing
 
 import pytest
 from support.commands import kingbus
+from support.nodes.ingest import Ingest
 from support.servers import semi_sync
-from support.servers.chain import SOURCE
-from support.servers.ingest import Ingest
 from support.servers.switching import replica_keyword
+from support.testbeds.chain import SOURCE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings

@@ -6,8 +6,8 @@ import json
 
 from clients.recipes import set_user
 from support.commands import kingbus, run
-from support.servers.archives import wait_gtids_archived
-from support.servers.restoring_into import ArchivedSource
+from support.jobs.archives import wait_gtids_archived
+from support.jobs.restoring_into import ArchivedSource
 
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventFlag, EventType

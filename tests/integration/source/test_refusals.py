@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.compatibility import Reads
-from support.servers.fixtures import Pool
-from support.servers.nodes import NodeProcess
-from support.servers.workload import Workload
+from support.manual.compatibility import Reads
+from support.nodes.processes import NodeProcess
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server

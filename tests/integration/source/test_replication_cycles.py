@@ -6,8 +6,8 @@ import threading
 import urllib.error
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
+from support.testbeds.chain import Chain
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import executed_gtids

@@ -7,8 +7,8 @@ one that does not match its rows, must converge.
 from __future__ import annotations
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.compare_files import assert_files_equal
+from support.testbeds.chain import Chain
+from support.testbeds.compare_files import assert_files_equal
 
 ROUNDS = 3
 

@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.cluster_chain import ClusterChain
-from support.servers.compatibility import Reads
-from support.servers.fixtures import Pool
+from support.manual.compatibility import Reads
 from support.servers.semi_sync import OPTIONS, variable, wait_for_node, wait_without_replicas
+from support.testbeds.chain import Chain
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 from support.commands import kingbus
-from support.servers.chain import SOURCE, Chain
-from support.servers.compatibility import Reads
-from support.servers.fixtures import Pool
-from support.servers.ingest import Ingest
-from support.servers.nodes import NodeProcess
-from support.servers.source_commands import source_status, wait_source_status
+from support.manual.compatibility import Reads
+from support.nodes.ingest import Ingest
+from support.nodes.processes import NodeProcess
+from support.nodes.status import source_status, wait_source_status
 from support.servers.switching import caught_up_replica, promote, purge
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

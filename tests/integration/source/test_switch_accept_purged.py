@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 
 import pytest
-from support.servers.chain import Chain
-from support.servers.nodes import NodeProcess
-from support.servers.raw import Dump, dump, file_command
+from support.clients.raw import Dump, dump, file_command
+from support.nodes.processes import NodeProcess
 from support.servers.switching import promote, purge, replica_keyword, start_candidate
+from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

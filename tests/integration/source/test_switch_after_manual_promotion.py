@@ -10,10 +10,10 @@ import subprocess
 
 import pytest
 from support.commands import kingbus
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.runbook import REPLAY_MISSING, Runbook
+from support.manual.runbook import REPLAY_MISSING, Runbook
 from support.servers.switching import follow, promote, replica_keyword, start_candidate
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server, text

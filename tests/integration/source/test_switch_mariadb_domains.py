@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from support.commands import kingbus
 from support.servers.backups import backup, from_backup
-from support.servers.chain import Chain
 from support.servers.domains import try_delete_domain, write_in_domain
-from support.servers.fixtures import Pool
 from support.servers.switching import caught_up_replica, promote
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text

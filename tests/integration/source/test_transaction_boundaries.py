@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from support.binlogs.captured import split_file
 from support.binlogs.packets import packetize
-from support.servers.fixtures import Pool
-from support.servers.workload import Workload
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.checksum import BlockVerifier
 from kingbus_node.binlog.constants import EventFlag, Flavor

@@ -6,8 +6,8 @@ import urllib.error
 from collections.abc import Callable
 
 import pytest
-from support.servers.chain import SOURCE, Chain
 from support.servers.switching import purge, replica_keyword
+from support.testbeds.chain import SOURCE, Chain
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import struct
 
-from support.servers.chain import SOURCE, Chain
+from support.clients.raw import Dump, dump, file_command, gtid_command
 from support.servers.domains import try_delete_domain, write_in_domain
-from support.servers.fixtures import Pool
-from support.servers.raw import Dump, dump, file_command, gtid_command
 from support.servers.switching import follow, promote, start_candidate
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError

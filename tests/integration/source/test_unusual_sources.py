@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.chain import SOURCE, Chain
-from support.servers.compare_files import assert_files_equal
-from support.servers.compatibility import Reads
-from support.servers.fixtures import Pool
+from support.manual.compatibility import Reads
 from support.servers.keyring import with_keyring
-from support.servers.workload import Workload
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.compare_files import assert_files_equal
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from support.commands import kingbus
-from support.servers.chain import NO_GTIDS, SOURCE, Chain
-from support.servers.cluster_chain import ClusterChain, upstream
-from support.servers.compare_files import assert_files_equal
 from support.servers.switching import purge, restore, snapshot
-from support.servers.workload import Workload
+from support.testbeds.chain import NO_GTIDS, SOURCE, Chain
+from support.testbeds.cluster_chain import ClusterChain, upstream
+from support.testbeds.compare_files import assert_files_equal
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, replicate, status

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from support.servers.undo_site import UndoSite
+from support.jobs.undo_site import UndoSite
 from unit.cli.runner import kingbus
 
 from kingbus_node.cli import times

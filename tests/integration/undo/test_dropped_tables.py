@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 from integration.undo.test_spare import SpareSite
-from support.servers.undo_site import MARIADB, MYSQL
+from support.jobs.undo_site import MARIADB, MYSQL
 
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.jobs.recovery.undo import returning

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
-from support.servers.undo_site import MARIADB, MYSQL, UndoSite
+from support.jobs.undo_site import MARIADB, MYSQL, UndoSite
 
 IN_CI = ("mysql-8.4", "mariadb-10.11")
 EVERY_KIND = (

@@ -6,8 +6,8 @@ import shutil
 import time
 
 import pytest
-from support.servers.archives import wait_archived
-from support.servers.undo_site import UndoSite
+from support.jobs.archives import wait_archived
+from support.jobs.undo_site import UndoSite
 from unit.cli.runner import kingbus
 
 from kingbus_node.demo.waiting import wait_until

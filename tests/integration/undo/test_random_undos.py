@@ -6,8 +6,8 @@ import pytest
 from stress.undo_application import APPENDING, HARMLESS, PLAIN, Accident
 from stress.undo_twins import Scenario, Twins
 from stress.undos import Undos
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 

@@ -9,11 +9,11 @@ import pytest
 from integration.undo.test_choices import now
 from integration.undo.test_undo_command import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import supervised
-from support.servers.chain import NO_GTIDS
-from support.servers.restoring_into import ArchivedSource
-from support.servers.undo_site import MARIADB, MYSQL, UndoSite
-from support.servers.undoing import contents
+from support.jobs.adding_replicas import supervised
+from support.jobs.restoring_into import ArchivedSource
+from support.jobs.undo_site import MARIADB, MYSQL, UndoSite
+from support.jobs.undoing import contents
+from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import click
 import pytest
+from support.jobs.undo_site import MARIADB, MYSQL, UndoSite, rows_of
 from support.pasting import pasted
-from support.servers.chain import NO_GTIDS
-from support.servers.undo_site import MARIADB, MYSQL, UndoSite, rows_of
+from support.testbeds.chain import NO_GTIDS
 from unit.cli.runner import kingbus
 
 from kingbus_node.cli.typed import TYPED

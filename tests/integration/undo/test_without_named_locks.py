@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.servers.undo_site import UndoSite
+from support.jobs.undo_site import UndoSite
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

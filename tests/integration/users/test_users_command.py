@@ -10,8 +10,8 @@ from unittest.mock import ANY
 import pymysql
 import pytest
 import yaml
-from support.servers.installed import contents, install, machine, starts, trial
-from support.servers.shell import Shell
+from support.manual.installed import contents, install, machine, starts, trial
+from support.manual.shell import Shell
 
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up

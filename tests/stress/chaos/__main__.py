@@ -22,8 +22,8 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.sites.sites import Sites
+from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from stress.chaos.faults import FAULTS

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.instance import Server, text
 from stress.chaos.record import Outcome, Row, Transaction

@@ -9,8 +9,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from support.servers.nodes import NodeProcess
-from support.servers.repeating import repeating
+from support.nodes.processes import NodeProcess
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.waiting import wait_until
 

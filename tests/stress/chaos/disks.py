@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.servers.nodes import NodeProcess
-from support.servers.processes import children
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children
 
 from kingbus_node.demo.waiting import wait_until
 

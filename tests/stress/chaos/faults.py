@@ -16,9 +16,9 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Flag, auto
 
-from support.servers.nodes import NodeProcess
-from support.servers.processes import children
-from support.servers.repeating import repeating
+from support.nodes.processes import NodeProcess
+from support.nodes.usage import children
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.nodes.node_process import NodeFailed
 from kingbus_node.demo.waiting import wait_until

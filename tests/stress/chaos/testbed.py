@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from support.clusters.certificates import Authority
-from support.servers.chain import NO_GTIDS, SOURCE
-from support.servers.cluster_chain import ClusterChain
-from support.servers.fixtures import Pool
-from support.servers.long_runs import Report
-from support.servers.nodes import NodeProcess
+from support.nodes.processes import NodeProcess
 from support.servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
 from support.servers.switching import restart_receiver
-from support.servers.workload import Workload
 from support.sites.sites import Sites
+from support.testbeds.chain import NO_GTIDS, SOURCE
+from support.testbeds.cluster_chain import ClusterChain
+from support.testbeds.fixtures import Pool
+from support.testbeds.long_runs import Report
+from support.workloads.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.forwarder import Forwarder

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pymysql
 from support.failover.workload import EXPECTED_ERRORS
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
-from support.servers.long_runs import Report, keep_logs, temporary_pool
+from support.testbeds.long_runs import Report, keep_logs, temporary_pool
 
 from stress.drawn import settings
 from stress.drawn.checks import CheckedRounds

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from support.failover.administrator import start_from_directory
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.managed.status import MARIADB_START_WITH_SEMI_SYNC

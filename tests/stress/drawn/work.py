@@ -20,7 +20,7 @@ from pymysql.constants import ER
 from support.failover.administrator import Administrator, Verdict
 from support.failover.testbed import FailoverEnv
 from support.failover.workload import EXPECTED_ERRORS
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from support.servers.long_runs import progress_printer
+from support.testbeds.long_runs import progress_printer
 
 from kingbus_node.binlog.constants import Flavor
 from stress.hosts.faults import FAULTS, Outcome

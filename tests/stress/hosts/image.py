@@ -9,7 +9,7 @@ from pathlib import Path
 
 from support.commands import run
 from support.paths import ROOT
-from support.servers.long_runs import Report
+from support.testbeds.long_runs import Report
 
 from kingbus_node.demo.servers.packages import MIRROR_VARIABLE, system_mirrors
 from kingbus_node.demo.servers.releases import cache_directory, locked

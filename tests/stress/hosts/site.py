@@ -14,7 +14,7 @@ from typing import Any
 
 from support.commands import run
 from support.paths import ROOT
-from support.servers.long_runs import Report
+from support.testbeds.long_runs import Report
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.releases import ensure

@@ -10,7 +10,7 @@ import traceback
 from collections import Counter
 
 from support.forking import client as forking
-from support.servers.long_runs import progress_printer, temporary_pool
+from support.testbeds.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from stress.switches.draws import CLIENTS, ROUNDS_PER_SEED, draw_rounds

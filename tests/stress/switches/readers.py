@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from clients.recipes import NODE_PASSWORD, Recipes
-from support.servers.proxy import CuttingProxy
+from support.testbeds.proxy import CuttingProxy
 
 from kingbus_node.demo.waiting import wait_until
 

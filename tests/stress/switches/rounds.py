@@ -7,7 +7,7 @@ import time
 from contextlib import ExitStack, closing
 from random import Random
 
-from support.servers.workload import Workload
+from support.workloads.workload import Workload
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import wait_caught_up

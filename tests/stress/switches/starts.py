@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from clients.followers import By, Start
-from support.servers.passthrough import rows
+from support.clients.passthrough import rows
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from itertools import cycle
 
 import pymysql
-from support.servers.repeating import repeating
+from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import APPLICATION
 

@@ -22,7 +22,7 @@ from kingbus_node.jobs.cluster_files.files import write_private
 from support.commands import run
 from support.failover.testbed import FailoverEnv, supervised
 from support.forking.client import KINGBUS
-from support.servers.nodes import ClusterProcess
+from support.nodes.processes import ClusterProcess
 
 _NOT_FOLLOWED = re.compile(
     r"^(status|source (primary|show))|\blist\b"  # these only show something

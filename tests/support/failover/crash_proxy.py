@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
-from support.servers.proxy import CuttingProxy
+from support.testbeds.proxy import CuttingProxy
 
 _POLL_INTERVAL = 0.02
 _NO_LINGER = struct.pack("ii", 1, 0)  # makes close() send a reset

@@ -17,11 +17,11 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
+from support.clients.raw import dumping, file_command, read_packet
 from support.failover.busy_workers import busy_workers
 from support.failover.hook import run_hook
 from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
-from support.servers.nodes import NodeProcess
-from support.servers.raw import dumping, file_command, read_packet
+from support.nodes.processes import NodeProcess
 
 Fault = Callable[[FailoverEnv, Server, random.Random], None]
 """The `Server` argument is the source."""

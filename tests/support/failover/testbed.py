@@ -25,9 +25,9 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
 from support.failover.crash_proxy import CrashProxy
 from support.killed_commands import Commands
-from support.servers.nodes import ClusterProcess, NodeProcess
-from support.servers.proxy import CuttingProxy
-from support.servers.repeating import repeating
+from support.nodes.processes import ClusterProcess, NodeProcess
+from support.testbeds.proxy import CuttingProxy
+from support.workloads.repeating import repeating
 
 MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
 

@@ -1,6 +1,6 @@
 """Clients that write random transactions to the current source, so that its errant transactions are of every kind.
 
-Most come from `support.servers.random_changes`: all column types, changed keys, unique keys, generated columns and
+Most come from `support.workloads.random_changes`: all column types, changed keys, unique keys, generated columns and
 triggers. A server that is rebuilt from a dump cannot equal the source in a few values, such as a DECIMAL in JSON or a
 negative zero (docs/reference/backups.md#limits), so those values are left out.
 The rewind's property test has them.
@@ -22,7 +22,7 @@ from pymysql.constants import CR, ER
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import APPLICATION
-from support.servers import random_changes
+from support.workloads import random_changes
 
 _CLIENTS = 4
 _KEYS = 10

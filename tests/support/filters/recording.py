@@ -14,7 +14,7 @@ from typing import BinaryIO
 from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, EventType
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.zstd import zstd
-from support.servers.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
+from support.clients.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
 
 HEARTBEATS = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
 ZLIB_EVENTS = range(EventType.QUERY_COMPRESSED, EventType.DELETE_ROWS_COMPRESSED + 1)

@@ -23,10 +23,10 @@ from kingbus_node.demo.waiting import wait_until
 from support.filters.markers import marked_tables, occurring
 from support.filters.model import Table, quoted
 from support.filters.recording import RecordingProxy, event_type, readable, split_events
-from support.servers.chain import Chain
-from support.servers.fixtures import Pool
 from support.servers.switching import replica_keyword
-from support.servers.workload import Workload
+from support.testbeds.chain import Chain
+from support.testbeds.fixtures import Pool
+from support.workloads.workload import Workload
 
 Users = Mapping[str, Mapping[str, object]]
 """The keys of each user in the users file, besides its name and password."""

@@ -10,8 +10,8 @@ from support import outputs
 from support.commands import run
 from support.kube.binaries import kubernetes
 from support.kube.control_plane import ControlPlane, kubeconfig
+from support.manual.documents import blocks
 from support.paths import ROOT
-from support.servers.documents import blocks
 from support.tools import helm
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from support.servers.chain import SOURCE
-from support.servers.fixtures import Pool
+from support.testbeds.chain import SOURCE
+from support.testbeds.fixtures import Pool
 
 
 def from_backup(dump: bytes, flavor: Flavor, pool: Pool) -> Server:

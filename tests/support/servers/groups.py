@@ -19,7 +19,7 @@ from kingbus_node.demo.waiting import wait_until
 from support.tools import galera
 
 if TYPE_CHECKING:
-    from support.servers.fixtures import Pool
+    from support.testbeds.fixtures import Pool
 
 MEMBERS: Final = 3
 GROUP_REPLICATION_PLUGIN: Final[Options] = {

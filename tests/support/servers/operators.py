@@ -16,7 +16,7 @@ import pymysql
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server, connect, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from support.servers.fixtures import Pool
+from support.testbeds.fixtures import Pool
 
 _DAY = 86_400_000  # in milliseconds
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server
-from support.servers.fixtures import Pool
-from support.servers.proxy import CuttingProxy
+from support.testbeds.fixtures import Pool
+from support.testbeds.proxy import CuttingProxy
 
 ADMIN_USER, ADMIN_PASSWORD = "admin", "provider-admin"
 GLOBAL_READ_LOCK = r"FLUSH\s+(\w+\s+)?TABLES\s+WITH\s+READ\s+LOCK"

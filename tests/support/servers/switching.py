@@ -9,8 +9,8 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
+from support.testbeds.chain import SOURCE, Chain
+from support.testbeds.fixtures import Pool
 
 
 def replica_keyword(server: Server) -> str:

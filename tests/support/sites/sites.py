@@ -20,8 +20,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from support.nodes.processes import Placement
 from support.paths import TESTS
-from support.servers.nodes import Placement
 from support.sites.router import DEVICE, Link
 
 _NETWORKS = 512

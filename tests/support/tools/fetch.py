@@ -11,8 +11,8 @@ import sys
 from kingbus_node.demo.servers import releases
 from kingbus_node.demo.servers.instance import data_template
 from support.kube import binaries
-from support.servers import azurite, minio, object_store
-from support.servers.chain import SOURCE
+from support.object_stores import azurite, minio, object_store
+from support.testbeds.chain import SOURCE
 from support.tools import ToolMissing, browser, conda_python, galera, haproxy, helm, mariadb_backup, percona, prometheus
 
 

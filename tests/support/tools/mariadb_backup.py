@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.releases import RELEASES
-from support.servers.chain import SOURCE
+from support.testbeds.chain import SOURCE
 from support.tools import unpacked
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 from pydantic import ValidationError
-from support.servers.gcs_stand_in import key_file, new_key
+from support.object_stores.gcs_stand_in import key_file, new_key
 
 from kingbus_node.archive.store_errors import BucketError
 from kingbus_node.archive.stores import azure_config, check_credentials, google_config

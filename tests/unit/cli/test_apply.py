@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from support.servers.installed import contents
-from support.servers.shell import MACHINES
+from support.manual.installed import contents
+from support.manual.shell import MACHINES
 
 from kingbus_node.api.cluster import Member
 from kingbus_node.cli import main

@@ -8,7 +8,7 @@ import textwrap
 from types import SimpleNamespace
 
 import pytest
-from support.servers.documents import blocks
+from support.manual.documents import blocks
 from support.tools.haproxy import RELEASED_FILE
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving

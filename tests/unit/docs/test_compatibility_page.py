@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.servers.compatibility import render
+from support.manual.compatibility import render
 
 
 def test_matrix_groups_client_versions_and_leaves_untested_pairs_empty():

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 from support import markdown
+from support.manual.documents import blocks
 from support.paths import ROOT
-from support.servers.documents import blocks
 
 DOCS = ROOT / "docs"
 MANUAL = [page for page in DOCS.rglob("*.md") if page.parent.name != "decisions"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.passwords import native_response
+from support.clients.passwords import native_response
 
 from kingbus_node.admin.auth import Access, AccessControl
 from kingbus_node.config.schema import AdminSettings

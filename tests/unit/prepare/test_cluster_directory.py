@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from support.servers.installed import contents
+from support.manual.installed import contents
 
 from kingbus_node.cli import main
 from kingbus_node.config.loader import ConfigError, load, read_document

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from support.binlogs.captured import events
-from support.servers.keys import install_keys
+from support.nodes.keys import install_keys
 from unit.serve.binlogs import Importer
 from unit.serve.clients import PASSWORD, USERS, Client
 

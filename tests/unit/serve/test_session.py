@@ -14,7 +14,7 @@ import pymysql
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from support.servers.passwords import native_response
+from support.clients.passwords import native_response
 from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 
 from kingbus_node.binlog.filtering.tables import TableFilter

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from support.servers.passwords import native_response
+from support.clients.passwords import native_response
 from unit.serve.clients import PASSWORD, Keys, RawClient, TestServer
 
 from kingbus_node.serve.channel import ClientChannel

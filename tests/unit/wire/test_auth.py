@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from hypothesis import given
 from hypothesis import strategies as st
-from support.servers.passwords import native_response
+from support.clients.passwords import native_response
 
 from kingbus_node.wire.auth import (
     Account,
