@@ -268,7 +268,7 @@ def logs_cascades(server):
     return server.binaries.release.name == "mysql-9.7"
 
 
-def wait_refused(stage, server, reason):
+def wait_promotion_refused(stage, server, reason):
     """Wait until a promotion is refused for this reason, and not because the leader has yet to poll the server."""
 
     def is_refused():
@@ -316,14 +316,14 @@ def test_cascade_is_found_also_after_a_kill_and_needs_a_rebuild(stage, family, m
         with pytest.raises(Killed):
             rejoin(stage, server, "--rewind")
     assert not status(server).broken  # the leader has made it a replica
-    wait_refused(stage, server, "is being changed by")
+    wait_promotion_refused(stage, server, "is being changed by")
 
     refused = rejoin(stage, server, "--rewind", code=3)
 
     assert (refused.fields["action"], refused.fields["reason"]) == ("refused", Obstacle.DIFFERS)
     assert [line.split()[1] for line in refused.fields["differences"]] == ["crm.contracts", "crm.invoices"]
     assert all(text in refused.text for text in ("crm.contracts", "--rebuild", refused.fields["saved_to"]))
-    wait_refused(stage, server, Mark.DIFFERS.reason)
+    wait_promotion_refused(stage, server, Mark.DIFFERS.reason)
     rebuild(stage, server)
     assert Path(refused.fields["saved_to"]).is_file()
 
@@ -343,7 +343,7 @@ def test_unlogged_changes_in_a_touched_and_a_myisam_table_are_found_and_can_be_a
     assert (done.fields["action"], done.fields["compared"]) == ("rewound", "accepted")
     assert "crm.visits" in done.fields["differences"][-1]
     assert not status(server).broken
-    wait_refused(stage, server, Mark.DIFFERS.reason)
+    wait_promotion_refused(stage, server, Mark.DIFFERS.reason)
     rebuild(stage, server)
 
 
@@ -404,7 +404,7 @@ def test_without_a_login_on_the_source_a_doubtful_rewind_is_refused_and_another_
     write_errant(server, CHANGE)
     done = rejoin(stage, server, *stranger)
     assert (done.fields["action"], done.fields["compared"]) == ("rewound", "not_compared")
-    wait_refused(stage, server, Mark.NOT_COMPARED.reason)
+    wait_promotion_refused(stage, server, Mark.NOT_COMPARED.reason)
     assert rejoin(stage, server, "--rewind").fields["compared"] == "equal"
     stage.wait_protected()
 
@@ -477,7 +477,7 @@ def test_half_rewound_server_is_no_candidate_and_continues_after_each_crash(stag
         server.start()
     kill_after(stage, server, "gtid_purged" if is_mysql else "gtid_slave_pos", "--rewind")
     assert executed_gtids(server) == executed_gtids(source)  # only the journal tells that the work is unfinished
-    wait_refused(stage, server, "is being changed by")
+    wait_promotion_refused(stage, server, "is being changed by")
     with pytest.raises(CommandRefused, match="is being changed by"):
         stage.try_rejoin(server)
     done = rejoin(stage, server, "--rewind")

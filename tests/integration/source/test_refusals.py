@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from support.manual.compatibility import Reads
 from support.nodes.processes import NodeProcess
+from support.nodes.status import wait_source_refused
 from support.testbeds.chain import SOURCE, Chain
 from support.testbeds.fixtures import Pool
 from support.workloads.workload import Workload
@@ -22,14 +23,6 @@ def source_of(node: NodeProcess) -> tuple[str, str]:
     return str(source["state"]), str(source["error"])
 
 
-def wait_refused(node: NodeProcess, because: str) -> None:
-    def refused() -> bool:
-        state, error = source_of(node)
-        return state == "refused" and because in error
-
-    wait_until(refused, 30, f"a refusal because of {because!r}", found=lambda: str(source_of(node)))
-
-
 def wait_connected(node: NodeProcess) -> None:
     wait_until(lambda: source_of(node)[0] == "connected", 30, "the connection", found=lambda: str(source_of(node)))
 
@@ -39,7 +32,7 @@ def test_a_wrong_password_is_refused_until_it_is_right(pool: Pool, flavor: Flavo
     source = pool.server(SOURCE[flavor])
     source.sql("ALTER USER repl@'%' IDENTIFIED BY 'another'")
     node = pool.node(source, ready=False)
-    wait_refused(node, "Access denied for user 'repl'")
+    wait_source_refused(node, "Access denied for user 'repl'")
     assert "replication" not in source_of(node)[1].replace("replication user", "")
     source.sql("ALTER USER repl@'%' IDENTIFIED BY 'replication'")
     wait_connected(node)
@@ -50,7 +43,7 @@ def test_a_missing_privilege_is_refused_until_it_is_granted(pool: Pool, flavor: 
     source = pool.server(SOURCE[flavor])
     source.sql("REVOKE REPLICATION SLAVE ON *.* FROM repl@'%'")
     node = pool.node(source, ready=False)
-    wait_refused(node, "REPLICATION SLAVE")
+    wait_source_refused(node, "REPLICATION SLAVE")
     source.sql("GRANT REPLICATION SLAVE ON *.* TO repl@'%'")
     wait_connected(node)
 
@@ -58,20 +51,20 @@ def test_a_missing_privilege_is_refused_until_it_is_granted(pool: Pool, flavor: 
 def test_the_sources_own_server_id_is_refused(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     node = pool.node(source, {"source": {"server_id": source.server_id}}, ready=False)
-    wait_refused(node, f"has server_id {source.server_id}, the same as this cluster")
+    wait_source_refused(node, f"has server_id {source.server_id}, the same as this cluster")
 
 
 def test_a_source_without_a_binlog_is_refused(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor], {"log-bin": "OFF", "skip-log-bin": None})
     node = pool.node(source, ready=False)
-    wait_refused(node, "has binary logging disabled")
+    wait_source_refused(node, "has binary logging disabled")
 
 
 @pytest.mark.long(but="mysql")
 def test_a_source_of_another_flavor_than_configured_is_refused(pool: Pool, flavor: Flavor) -> None:
     other = Flavor.MARIADB if flavor is Flavor.MYSQL else Flavor.MYSQL
     node = pool.node(pool.server(SOURCE[flavor]), {"source": {"flavor": str(other)}}, ready=False)
-    wait_refused(node, f"but source.flavor is {other}")
+    wait_source_refused(node, f"but source.flavor is {other}")
 
 
 @pytest.mark.long(but="mysql")
@@ -98,7 +91,7 @@ def test_a_source_that_purged_what_the_node_needs_is_refused(chain: Chain) -> No
 
     wait_until(purged, 60, f"all files before {last} to be purged")
     chain.node.start(ready=False)
-    wait_refused(chain.node, "purged")
+    wait_source_refused(chain.node, "purged")
 
 
 @pytest.mark.parametrize("rounds", [1, 3], ids=["has less", "has more"])
@@ -115,7 +108,7 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
     for _ in range(rounds):
         workload.everything()
     chain.node.start(ready=False)
-    wait_refused(chain.node, "reset")
+    wait_source_refused(chain.node, "reset")
     assert chain.node.executed_gtids() == before
 
 

@@ -205,7 +205,7 @@ def test_switch_over_purged_binlogs_needs_accept_purged(chain: Chain) -> None:
     done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--accept-purged", check=False)
     assert done.returncode == 0, done.stderr
     assert executed_gtids(second) == chain.node.executed_gtids()
-    wait_refused(replica, wanted)
+    wait_told_of_missing_transactions(replica, wanted)
     promote(second)
     chain.workload.at(second).small(3)
     wait_until(
@@ -235,7 +235,7 @@ def test_switch_detects_gap_after_mariadb_reset_master(pool: Pool) -> None:
     assert f"(missing: {missing(chain, first, first + 2)}). " in refused.stderr
 
 
-def wait_refused(replica: Server, missing: str) -> None:
+def wait_told_of_missing_transactions(replica: Server, missing: str) -> None:
     """Wait until the replica is refused, with the missing transactions named if its flavor reports them."""
     mysql = replica.flavor is Flavor.MYSQL
     wanted = f"the missing transactions are '{missing}'" if mysql else "Could not find GTID state requested by slave"
@@ -270,7 +270,7 @@ def test_purged_errant_transactions_need_accept_purged(chain: Chain, reads: Read
     assert isinstance(gtid, dict)
     assert own in gtid["purged"]
     assert own in gtid["executed"]
-    wait_refused(replica, own)
+    wait_told_of_missing_transactions(replica, own)
     if mysql:
         replica.sql("STOP REPLICA", f"SET GLOBAL gtid_purged = '+{own}'", "START REPLICA")
     else:

@@ -6,13 +6,13 @@ import re
 
 import pytest
 from support.clients.raw import Dump, dump, file_command
-from support.nodes.processes import NodeProcess
-from support.servers.switching import promote, purge, replica_keyword, start_candidate
+from support.nodes.status import source_status
+from support.servers.switching import promote, purge, replica_keyword, start_candidate, wait_replica_refused
 from support.testbeds.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, status, wait_caught_up
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import names
 
@@ -50,9 +50,9 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
     chain.node.command("POST", "/v1/source/switch", request)
     Chain(chain.pool, chain.workload.at(second), chain.node).workload.small(3)
 
-    refusal = wait_refused(live, missing)
+    refusal = wait_replica_refused(live, missing)
     stopped.sql(f"START {replica_keyword(stopped)}")
-    assert wait_refused(stopped, missing) == refusal
+    assert wait_replica_refused(stopped, missing) == refusal
     wait_until(
         lambda: missing in str(source_status(downstream)["error"]),
         60,
@@ -96,24 +96,6 @@ def lost(chain: Chain, held: str) -> str:
     if chain.source.flavor is Flavor.MARIADB:
         return f"up to {now}"
     return text(chain.source.value(f"SELECT GTID_SUBTRACT('{now}', '{held}')"))
-
-
-def wait_refused(replica: Server, missing: str) -> str:
-    """Wait until the replica has stopped with error 1236 that names `missing`, and return the error."""
-
-    def refused() -> str:
-        now = status(replica)
-        return now.io_error if now is not None and now.io_running == "No" and "1236" in now.io_error else ""
-
-    error = wait_until(refused, 60, f"{replica!r} to be refused", found=lambda: str(status(replica)))
-    assert missing in error
-    return error
-
-
-def source_status(node: NodeProcess) -> dict[str, object]:
-    source = node.status()["source"]
-    assert isinstance(source, dict)
-    return source
 
 
 def dumped(chain: Chain, file: str) -> Dump:

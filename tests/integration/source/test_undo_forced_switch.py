@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import urllib.error
-from collections.abc import Callable
 
 import pytest
-from support.servers.switching import purge, replica_keyword
+from support.servers.switching import purge, replica_keyword, wait_replica_refused
 from support.testbeds.chain import SOURCE, Chain
 
 from kingbus_node.binlog.constants import Flavor
@@ -17,20 +16,6 @@ from kingbus_node.demo.waiting import wait_until
 
 def switch(chain: Chain, to: Server, **options: bool) -> None:
     chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{to.port}"], **options})
-
-
-def is_refused(replica: Server) -> Callable[[], str]:
-    """Return a function that gives the replica's fatal error 1236, or '' if it has none."""
-
-    def error() -> str:
-        now = status(replica)
-        return now.io_error if now is not None and now.io_running == "No" and "1236" in now.io_error else ""
-
-    return error
-
-
-def wait_refused(replica: Server) -> str:
-    return wait_until(is_refused(replica), 90, f"{replica!r} to be refused", found=lambda: str(status(replica)))
 
 
 def restart(replica: Server) -> None:
@@ -57,7 +42,7 @@ def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     switch(chain, wrong, force=True, accept_purged=True)
     wrong.sql("CREATE DATABASE wrong")
     for replica in (careful, careless, by_position):
-        wait_refused(replica)
+        wait_replica_refused(replica)
     accept(careless, old)
     wait_until(
         lambda: careless.sql("SHOW DATABASES LIKE 'wrong'"), 60, "the wrong data", found=lambda: str(status(careless))
@@ -71,11 +56,11 @@ def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     chain.converge(careful, chain.replica())
     assert chain.node.executed_gtids() == executed_gtids(right)
     restart(careless)
-    error = wait_refused(careless)
+    error = wait_replica_refused(careless)
     if right.flavor is Flavor.MYSQL:
         assert f"this server discarded in a log reset: '{text(wrong.value('SELECT @@server_uuid'))}:1-31'" in error
     restart(by_position)
-    assert "Could not find first log file name" in wait_refused(by_position)
+    assert "Could not find first log file name" in wait_replica_refused(by_position)
     chain.node.kill()
     chain.node.start()
     chain.workload.small(3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.commands import kingbus
+from support.nodes.status import wait_source_refused
 from support.servers.switching import purge, restore, snapshot
 from support.testbeds.chain import NO_GTIDS, SOURCE, Chain
 from support.testbeds.cluster_chain import ClusterChain, upstream
@@ -17,18 +18,6 @@ from kingbus_node.demo.waiting import wait_until
 MYSQL = SOURCE[Flavor.MYSQL]
 TIMEOUT = 90
 NO_KEY = "CREATE TABLE w.no_key (a INT)"
-
-
-def source_of(node):
-    return node.status()["source"]
-
-
-def wait_refused(node, reason):
-    def is_refused():
-        source = source_of(node)
-        return source["state"] == "refused" and reason in source["error"]
-
-    wait_until(is_refused, TIMEOUT, f"a refusal with {reason!r}", found=lambda: str(source_of(node)))
 
 
 def end_of(source):
@@ -130,7 +119,7 @@ def test_another_history_is_refused_until_the_log_is_reset(pool, change, is_away
         node.stop()
     change(chain, copy)
     node.start()
-    wait_refused(node, reason)
+    wait_source_refused(node, reason)
     assert node.status()["gtid"]["position"] == end
 
     kingbus(node, "source", "switch", f"127.0.0.1:{source.port}", "--reset-log")
@@ -190,7 +179,7 @@ def leave_gtids_for_a_while(pool):
     chain.source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")
     chain.workload.small(1)
     chain.node.command("POST", "/v1/source/start")
-    wait_refused(chain.node, "Set it to ON_PERMISSIVE")
+    wait_source_refused(chain.node, "Set it to ON_PERMISSIVE")
     return chain
 
 
@@ -210,7 +199,7 @@ def test_source_that_restarts_without_gtids_is_followed_once_it_sends_its_older_
     chain.source.options = NO_GTIDS
     chain.source.start()
     chain.workload.small(2)
-    wait_refused(chain.node, "Set it to OFF_PERMISSIVE")
+    wait_source_refused(chain.node, "Set it to OFF_PERMISSIVE")
     chain.source.sql("SET GLOBAL gtid_mode = OFF_PERMISSIVE")
     chain.wait_node()
 

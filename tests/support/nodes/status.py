@@ -30,3 +30,13 @@ def wait_source_status(node: NodeProcess, **wanted: object) -> dict[str, object]
         found=lambda: str(source_status(node)),
     )
     return source_status(node)
+
+
+def wait_source_refused(node: NodeProcess, reason: str) -> None:
+    """Wait until the node's source is in the state `refused`, with an error that contains `reason`."""
+
+    def is_refused() -> bool:
+        source = source_status(node)
+        return source["state"] == "refused" and reason in str(source["error"])
+
+    wait_until(is_refused, 90, f"a refusal with {reason!r}", found=lambda: str(source_status(node)))

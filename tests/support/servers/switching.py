@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.testbeds.chain import SOURCE, Chain
 from support.testbeds.fixtures import Pool
@@ -99,3 +99,15 @@ def caught_up_replica(source: Server, pool: Pool) -> Server:
     replicate(copy, Upstream(source.port))
     wait_caught_up(source, copy)
     return copy
+
+
+def wait_replica_refused(replica: Server, naming: str = "") -> str:
+    """Wait until the replica's receiver has stopped with error 1236, and return the error. It must contain `naming`."""
+
+    def fatal_error() -> str:
+        now = status(replica)
+        return now.io_error if now is not None and now.io_running == "No" and "1236" in now.io_error else ""
+
+    error = wait_until(fatal_error, 90, f"{replica!r} to be refused", found=lambda: str(status(replica)))
+    assert naming in error
+    return error
