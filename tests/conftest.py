@@ -14,16 +14,24 @@ from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 # A failed assertion in these helpers shows its values too.
 pytest.register_assert_rewrite(
+    "e2e.week",
+    "integration.backup.verifying",
+    "integration.docs.failover_site",
+    "security.client_checks",
+    "security.leak_checks",
+    "security.source_checks",
     "support.clients",
     "support.clusters",
     "support.filters",
     "support.jobs",
+    "support.kube.crd_schema",
     "support.manual",
     "support.nodes",
     "support.object_stores",
     "support.servers",
     "support.testbeds",
     "support.workloads",
+    "unit.backup.pruning",
 )
 pytest_plugins = [
     "support.testbeds.fixtures",

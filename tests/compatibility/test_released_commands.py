@@ -15,12 +15,12 @@ from unittest import mock
 
 import pytest
 import yaml
-from integration.undo.test_spare import ITEMS, STATEMENT, SpareSite
 from support.commands import KINGBUS, run
 from support.failover.rejoining import CHANGE, assert_equal_replica, rejoin, roles, start_stage, write_errant
 from support.jobs.adding_replicas import Shop, address
 from support.jobs.archives import wait_archived
 from support.jobs.restoring_into import channels, user_tables
+from support.jobs.spare_site import ITEMS, STATEMENT, SpareSite
 from support.jobs.undo_site import UndoSite
 from support.testbeds.chain import NO_GTIDS
 

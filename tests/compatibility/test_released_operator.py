@@ -10,8 +10,8 @@ import sys
 import pytest
 import yaml
 from support.commands import run
+from support.kube.crd_schema import narrowed, spec
 from support.paths import ROOT
-from unit.operator.test_v1alpha1_compatibility import narrowed, spec
 
 from compatibility.versions import RELEASES, WITH_CLONES, WITH_DOUBTS, released_file
 from kingbus_operator.api.crd import definition

@@ -20,7 +20,7 @@ from support.workloads.repeating import repeating
 
 from e2e.helpers import Machine, Sandbox, create_namespace, environment, kubectl
 from e2e.shop import SCHEMA
-from e2e.test_week import Week
+from e2e.week import Week
 from kingbus_node.demo.workload.ledger import TABLE
 from kingbus_operator.planning.observed import dig
 

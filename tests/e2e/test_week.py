@@ -2,112 +2,21 @@
 
 from __future__ import annotations
 
-import base64
 import os
 import re
-import shutil
 import signal
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
-import pymysql
 import pytest
-import yaml
-from support import outputs
 from support.commands import run
-from support.manual.documents import blocks
 from support.object_stores.object_store import ObjectStore
-from support.paths import ROOT
 
-from e2e.helpers import Machine, Release, Sandbox, environment, items
-from e2e.restore_pods import MYSQL_IMAGE
-from e2e.shop import SCHEMA, Application, Shop
+from e2e.helpers import Machine, Release, Sandbox, items
+from e2e.shop import SCHEMA
+from e2e.week import ACCOUNTS, SHOP, Week
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_operator.planning.observed import dig
-
-PAGE = "docs/tutorials/kubernetes.md"
-FAULT = "# a fault"
-SHOP = "CHECKSUM TABLE shop.orders, shop.products, shop.cards"
-ACCOUNTS = {
-    "kingbus": ("orders-source", "password"),
-    "kingbus_admin": ("orders-source-admin", "password"),
-    "repl": ("orders-replicas", "repl"),
-}
-
-
-class Week(Shop):
-    """A reader of the page. `words` maps its placeholders to this run's values, and `typed` has the commands so far."""
-
-    def __init__(self, stage: Sandbox, directory: Path, image: str, store: ObjectStore) -> None:
-        super().__init__(stage, directory)
-        (directory / "deploy").unlink()
-        shutil.copytree(ROOT / "deploy", directory / "deploy")
-        for manifest in directory.glob("deploy/example/*.yaml"):
-            manifest.write_text(manifest.read_text().replace("mysql:8.4", MYSQL_IMAGE))
-        (directory / ".aws").mkdir()
-        shutil.copy(str(store.settings()["credentials_file"]), directory / ".aws/credentials")
-        use_outside_store(directory / "deploy/example/store.yaml", (directory / ".aws/credentials").read_text())
-        address, (repository, _, tag) = environment("E2E_ADDRESS"), image.rpartition(":")
-        self.words = {
-            "image.repository=kingbus": f"image.repository={repository},image.tag={tag}",
-            "http://store:8333": f"http://{address}:{stage.pool.proxy(store.port, address).port}",
-        }
-        self.typed: list[str] = []
-        self.application = Application(stage, "ledger")
-        self.application.ledger.pause = 0.25  # three servers replay all that it has written since the backup
-        self.shop_before_mistakes = ""
-
-    def follow(self, heading: str, index: int = 0, *, is_refused: bool = False) -> str:
-        """Run a block of a section, check the output that the page shows after it, and return the output."""
-        script = block = blocks(PAGE, heading)[index]
-        self.typed += [one for one in re.split(r"^(?=kubectl|helm)", block, flags=re.M) if one and FAULT not in one]
-        for placeholder, value in self.words.items():
-            script = script.replace(placeholder, value)
-        output = self.shell.run(f"exec 2>&1\n{'! ' if is_refused else ''}{script}")
-        if shown := outputs.after(PAGE, heading, block):
-            shown.check(outputs.renamed(output, {self.stage.namespace: "default"}))
-        return output
-
-    def watch(self, heading: str, index: int = 0) -> str:
-        """Follow a block whose commands repair and change nothing, so that they do not count as typed."""
-        typed = len(self.typed)
-        output = self.follow(heading, index)
-        del self.typed[typed:]
-        return output
-
-    def secret(self, name: str, key: str) -> str:
-        return base64.b64decode(str(dig(self.stage.get("secret", name), "data", key))).decode()
-
-    def passwords(self) -> dict[str, str]:
-        return {user: self.secret(*place) for user, place in ACCOUNTS.items()}
-
-    def query(self, host: str, user: str, password: str, statement: str = "SELECT 1") -> object:
-        """Return the first value of a result, or the number of the error."""
-        try:
-            with closing(pymysql.connect(host=f"{host}.{self.stage.namespace}.svc", user=user, password=password)) as c:
-                cursor = c.cursor()
-                cursor.execute(statement)
-                return cursor.fetchall()[0][0]
-        except pymysql.OperationalError as error:
-            return error.args[0]
-
-    def assert_both_servers_have_all(self) -> None:
-        """Assert that the application writes, and that both servers have the shop and every commit so far."""
-        self.application.wait_writing()
-        for pod in ("mysql-0", "mysql-1"):
-            confirmed = self.application.ledger.confirmed
-            executed = self.sql(self.source(), "SELECT REPLACE(@@gtid_executed, '\\n', '')")
-            assert self.sql(pod, f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 120)") == "0"
-            assert self.lost_commits(confirmed, pod) == []
-            assert self.sql(pod, SHOP) == self.shop_before_mistakes
-
-
-def use_outside_store(manifest: Path, credentials: str) -> None:
-    """Give the store no pod, whose image a local cluster cannot pull, and the nodes the key of the test's store."""
-    secret, *others, statefulset = yaml.safe_load_all(manifest.read_text())
-    secret["stringData"]["credentials"], statefulset["spec"]["replicas"] = credentials, 0
-    manifest.write_text(yaml.safe_dump_all([secret, *others, statefulset]))
 
 
 @pytest.fixture

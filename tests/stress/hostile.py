@@ -15,10 +15,10 @@ from random import Random, randrange
 from tempfile import TemporaryDirectory
 
 from security.bad_clients import ABUSES
+from security.client_checks import run_abuse, start_chain
+from security.leak_checks import exercise_and_scan
+from security.source_checks import inject_fault, start_proxied_chain
 from security.source_faults import FAULTS, noise
-from security.test_bad_clients import run_abuse, start_chain
-from security.test_faulty_source import inject_fault, start_proxied_chain
-from security.test_secret_leaks import exercise_and_scan
 from support.nodes.usage import peak_memory
 from support.testbeds.compare_files import assert_files_equal
 from support.testbeds.long_runs import Report, progress_printer, temporary_pool

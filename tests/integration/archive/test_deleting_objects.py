@@ -10,9 +10,9 @@ import pytest
 from support.object_stores.minio import Minio
 from support.object_stores.s3_admin import create_versioned_bucket, signed_request
 from support.object_stores.s3_proxy import Fault, S3Proxy
-from unit.backup.test_expiry import cluster as cluster
-from unit.backup.test_expiry import make as make
-from unit.backup.test_expiry import prune
+from unit.backup.pruning import cluster as cluster
+from unit.backup.pruning import make as make
+from unit.backup.pruning import prune
 
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.archive.bucket import Bucket, BucketError

@@ -8,7 +8,7 @@ from functools import partial
 from unittest import mock
 
 import pytest
-from integration.backup.test_verify_backup import Site, backup
+from integration.backup.verifying import Site, backup
 from support.commands import KINGBUS, run
 from support.jobs.adding_replicas import address, supervised
 

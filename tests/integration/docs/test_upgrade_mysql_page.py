@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 import pytest
-from integration.docs.test_failover_manual import CHECK, FIRST, PROTECTED, Site
-from integration.failover.test_server_packages import ACCOUNT
-from integration.failover.test_server_packages import upgrade as run_package_script
+from integration.docs.failover_site import CHECK, FIRST, PROTECTED, Site
+from support.failover.package_upgrade import ACCOUNT
+from support.failover.package_upgrade import upgrade as run_package_script
 from support.jobs.adding_replicas import supervised
 from support.manual.documents import blocks
 from support.tools import haproxy

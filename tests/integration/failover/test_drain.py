@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager
 
 import pymysql
 import pytest
+from integration.failover.draining import drain, session, wait_for_writes
 from support import outputs
 from support.commands import KINGBUS, kingbus, run
 from support.failover.hook import run_hook
@@ -22,14 +23,11 @@ from support.failover.testbed import (
     channel,
     execute_quietly,
     has_waiting_commit,
-    send_command,
 )
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.access import read_access
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.drain import DRAIN_MARK, read_drained
@@ -58,19 +56,6 @@ def is_shut_out(server) -> bool:
     except pymysql.OperationalError:
         return True
     return False
-
-
-def drain(stage, server, **options):
-    return send_command(stage.cluster.running[0], "POST", "/v1/source/drain", {"server": stage.name(server), **options})
-
-
-def wait_for_writes(ledger):
-    before = ledger.progress
-    wait_until(lambda: ledger.progress > before + 3, 60, "every client to commit")
-
-
-def session(server):
-    return closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), job=Job.DRAIN))
 
 
 @pytest.mark.long(but=MYSQL)

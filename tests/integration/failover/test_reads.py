@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager
 
 import pymysql
 import pytest
-from integration.failover.test_drain import drain, session, wait_for_writes
-from integration.failover.test_reload import reload, write
+from integration.failover.draining import drain, session, wait_for_writes
+from integration.failover.reloading import reload, write
 from support.commands import kingbus
 from support.failover.hook import run_hook
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command, wait_unprotected_reason

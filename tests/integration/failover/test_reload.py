@@ -3,30 +3,15 @@
 from __future__ import annotations
 
 import pytest
-import yaml
+from integration.failover.reloading import reload, write
 from support.commands import kingbus
-from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 from kingbus_node.failover.protection import Reason
-
-
-def write(nodes, source=None, failover=None, **sections):
-    """Change the nodes' files, as an administrator would."""
-    for node in nodes:
-        path = node.directory / "kingbus.yaml"
-        document = yaml.safe_load(path.read_text()) | sections
-        document["source"] |= source or {}
-        document["source"]["failover"] |= failover or {}
-        path.with_suffix(".new").write_text(yaml.safe_dump(document))
-        path.with_suffix(".new").rename(path)
-
-
-def reload(node):
-    return send_command(node, "POST", "/v1/config/reload")
 
 
 def wait_servers(stage, *servers):

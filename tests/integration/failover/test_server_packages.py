@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 from contextlib import closing
-from unittest import mock
 
 import pymysql
 import pytest
 from support.commands import KINGBUS, kingbus, run
+from support.failover.package_upgrade import ACCOUNT, PAGE, upgrade
 from support.failover.rejoining import CHANGE, TABLE, assert_equal_replica, crash, rejoin, roles, start_stage
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
-from support.manual.documents import blocks, statements
+from support.manual.documents import statements
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION, START_FENCED
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
-PAGE = "docs/reference/sources.md"
-ACCOUNT = "'debian-sys-maint'@localhost"
 OFFLINE = 3032
 MYSQLS = [MYSQL, MYSQL_8_0, "mysql-9.7"]
 
@@ -35,17 +32,6 @@ def stage(request, pool, tmp_path):
             with (server.directory / "my.cnf").open("a") as file:
                 file.write(options)
         yield started
-
-
-def upgrade(server, *more):
-    """Run the stopped server as the package's script does, with the variable that the manual gives to apt."""
-    (variable,) = re.findall(r"(\w+)=(\w+) apt-get", "".join(blocks(PAGE, "## Upgrading a server's package")))
-    script = server.directory / "upgrade.sql"
-    plugin = "INSTALL PLUGIN auth_socket SONAME 'auth_socket.so'"
-    account = f"ALTER USER {ACCOUNT} IDENTIFIED WITH auth_socket AS 'root'"
-    script.write_text("".join(f"{line};\n" for line in ("USE mysql", plugin, account, *more, "SHUTDOWN")))
-    with mock.patch.dict(os.environ, [variable]):
-        server.run(f"--init-file={script}")
 
 
 def assert_fenced(server):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import shlex
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from integration.restore.total_loss import lose_disks
 from support import outputs
 from support.jobs.archives import TINY_STORAGE, verify_archive, wait_archived
 from support.manual.documents import blocks
@@ -39,18 +39,6 @@ def run_cli(line: str, nodes: Sequence[NodeProcess]) -> str:
     )
     assert done.exit_code == 0, done.output
     return done.output
-
-
-def lose_disks(nodes: Sequence[NodeProcess]) -> None:
-    """Kill the nodes and restart them with empty data directories."""
-    for node in nodes:
-        node.kill()
-    for node in nodes:
-        node.data.rename(tempfile.mkdtemp(dir=node.directory))
-        node.standalone = False
-        node.launch()
-    for node in nodes:
-        node.start(ready=False)
 
 
 def is_retrying(replica: Server, node: NodeProcess) -> bool:

@@ -6,11 +6,10 @@ from unittest import mock
 
 import pytest
 from support.jobs.adding_replicas import Shop
-from support.jobs.restoring_into import RELEASES, interrupt_at, reason, user_tables
+from support.jobs.restoring_into import RELEASES, ending_at_the_last_moment, interrupt_at, reason, user_tables
 
 from kingbus_node.archive.backups import BackupStore
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.jobs.copies import fill
+from kingbus_node.dbserver.dba.errors import Reason
 
 UNLOGGED = "SET sql_log_bin = 0, foreign_key_checks = 0"
 LARGE = ("a", "b", "c", "d")  # 3.2 MB each
@@ -44,11 +43,6 @@ def shop(request, module_pool):
 def server(shop):
     shop.server.sql(UNLOGGED, "DROP DATABASE IF EXISTS shop", "DROP DATABASE IF EXISTS kingbus_restore")
     return shop.server
-
-
-def ending_at_the_last_moment(why=Reason.INTERRUPTED):
-    """End a load when it has created everything, but has not recorded that."""
-    return mock.patch.object(fill.Histograms, "build", side_effect=OperationError("ended", why))
 
 
 @pytest.mark.long(but="mariadb-10.11")

@@ -5,10 +5,9 @@ from __future__ import annotations
 from unittest import mock
 
 import pytest
-from integration.restore.test_continued_load import ending_at_the_last_moment
 from support.jobs.adding_replicas import Shop
 from support.jobs.archives import last_gtid
-from support.jobs.restoring_into import reason, user_tables
+from support.jobs.restoring_into import ending_at_the_last_moment, reason, user_tables
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.restore import into

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from integration.restore.test_total_loss import INSERT, ROWS, SHOP, name, start_like_the_example, wait_verdict
+from integration.restore.total_loss import INSERT, ROWS, SHOP, name, start_like_the_example, wait_verdict
 from support.commands import kingbus
 from support.jobs.adding_replicas import supervised
 from support.jobs.archives import wait_gtids_archived

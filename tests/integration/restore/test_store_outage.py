@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from support.commands import KINGBUS
 from support.jobs.restoring_into import ArchivedSource, Watcher, reason, user_tables
-from unit.restore.test_cold_storage import cold  # noqa: F401
+from support.object_stores.cold_storage import cold as cold
 
 from kingbus_node.archive import patient_bucket
 from kingbus_node.archive.bucket import Bucket
@@ -99,7 +99,7 @@ def test_load_and_replay_wait_with_a_live_session(shop, caplog):
     assert user_tables(shop.server) == user_tables(shop.source)
 
 
-def test_cold_parts_and_binlogs_are_printed_in_one_run_that_changes_nothing(shop, cold):  # noqa: F811
+def test_cold_parts_and_binlogs_are_printed_in_one_run_that_changes_nothing(shop, cold):
     bucket = shop.directory / "bucket"
     binlogs = sorted(bucket.glob("*/000*"))
     cold.update(str(path.relative_to(bucket)) for path in (*binlogs[-3:-1], *bucket.glob("backup-parts/*")))

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 from contextlib import contextmanager, nullcontext
 
 import pytest
-from integration.restore.test_bootstrap_from_archive import lose_disks
+from integration.restore.total_loss import INSERT, ROWS, SHOP, lose_disks, name, start_like_the_example, wait_verdict
 from support.commands import kingbus
 from support.jobs.adding_replicas import supervised
 from support.jobs.archives import archive_status, wait_gtids_archived
@@ -17,44 +16,22 @@ from support.manual.shell import Shell
 from support.servers.stock import StockServer
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, START_FENCED, accounts, failover_settings
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, START_FENCED, failover_settings
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PAGE = "docs/tasks/recover-from-total-loss.md"
-SHOP = "CREATE DATABASE shop", "CREATE TABLE shop.t (id SERIAL)"
-INSERT, ROWS = "INSERT INTO shop.t VALUES ()", "SELECT id FROM shop.t ORDER BY id"
-
-
-def name(server):
-    return f"127.0.0.1:{server.port}"
 
 
 def is_routed(node, server):
     return node.http_status(f"/v1/source/primary/{name(server)}") == 200
 
 
-def wait_verdict(node, words):
-    def verdict():
-        return str(node.status().get("verdict"))
-
-    wait_until(lambda: words in verdict(), 120, words, found=verdict)
-
-
 def lose_volume(server):
     server.kill()
     shutil.rmtree(server.data)
     server.log.unlink()  # a StockServer then makes new keys
-
-
-def start_like_the_example(server):
-    """Start an empty, read-only server with the cluster's accounts, as deploy/example does."""
-    server.server_id += 10
-    server.environment = {"MYSQLD_PARENT_PID": str(os.getpid())}  # for the restart after a clone
-    server.start().sql("SET sql_log_bin = 0", *accounts(server.binaries, rewinds=True))
-    if server.public_key is not None:
-        server.sql("SET PERSIST super_read_only = ON")
 
 
 @contextmanager

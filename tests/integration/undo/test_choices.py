@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from support.jobs.undo_site import UndoSite
+from support.jobs.undo_site import UndoSite, now
 from unit.cli.runner import kingbus
 
 from kingbus_node.cli import times
@@ -49,13 +49,6 @@ def site(started):
 
 def values(site):
     return site.run("SELECT id, a, b FROM t ORDER BY id")
-
-
-def now(site):
-    """Return a time between the earlier and the later commits. MariaDB logs only seconds."""
-    moment = int(time.time()) + 1 if site.is_mariadb else time.time()
-    wait_until(lambda: time.time() > moment, 90, "the next second")
-    return moment
 
 
 @contextmanager

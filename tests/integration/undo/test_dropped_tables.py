@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from integration.undo.test_spare import SpareSite
+from support.jobs.spare_site import SpareSite
 from support.jobs.undo_site import MARIADB, MYSQL
 
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import os
 from unittest import mock
 
 import pytest
-from integration.undo.test_choices import now
-from integration.undo.test_undo_command import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
+from integration.undo.tables import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
 from support.commands import KINGBUS, run
 from support.jobs.adding_replicas import supervised
-from support.jobs.restoring_into import ArchivedSource
-from support.jobs.undo_site import MARIADB, MYSQL, UndoSite
-from support.jobs.undoing import contents
+from support.jobs.spare_site import ITEMS, STATEMENT, SpareSite
+from support.jobs.undo_site import MARIADB, MYSQL, now
 from support.testbeds.chain import NO_GTIDS
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison
 
-STATEMENT = "SET binlog_format = STATEMENT; "
-ITEMS = "CREATE TABLE {0} (id INT PRIMARY KEY, price INT); INSERT INTO {0} VALUES (1, 1), (2, 2), (3, 3), (4, 4)"
 FAMILY = (
     "CREATE TABLE p (id INT PRIMARY KEY); INSERT INTO p VALUES (1), (2), (3); "
     "CREATE TABLE c (id INT KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE); "
@@ -31,31 +26,6 @@ TREE = (
     "CREATE TABLE tree (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES tree (id) ON DELETE CASCADE); "
     "INSERT INTO tree VALUES (2, NULL), (3, 2), (1, 3), (4, NULL)"
 )
-
-
-class SpareSite(UndoSite):
-    """The database ``twin`` gets all the `work` of ``d``, and none of its mistakes."""
-
-    def __init__(self, pool, release, options=None):
-        self.archived, self.spare = ArchivedSource(pool, release, options), pool.server(release)
-        super().__init__(self.archived.source, self.archived.node, self.archived.directory)
-
-    def begin(self, *scripts):
-        self.emptied().run("DROP DATABASE IF EXISTS twin; CREATE DATABASE twin CHARSET utf8mb4")
-        self.work("; ".join(scripts))
-        self.archived.back_up()
-
-    def work(self, script):
-        self.run(script)
-        self.run(f"USE twin; {script}")
-
-    def with_spare(self, *arguments, code=0, server=None):
-        spare = f"--spare=127.0.0.1:{(server or self.spare).port}"
-        with mock.patch.dict(os.environ, PATH=self.archived.environment["PATH"]):
-            return self.undo(*arguments, spare, f"--config={self.archived.config}", code=code)
-
-    def assert_equals_twin(self):
-        assert self.rows() == {table: rows for table, (rows, _) in contents(self.source, "twin").items()}
 
 
 def releases(*in_ci):

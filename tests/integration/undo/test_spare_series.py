@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from unittest import mock
 
 import pytest
-from integration.undo.test_spare import STATEMENT, SpareSite
+from support.jobs.spare_site import STATEMENT, SpareSite
 
 from kingbus_node.jobs.recovery.undo.mistake import Mistake
 from kingbus_node.jobs.recovery.undo.spare import steps

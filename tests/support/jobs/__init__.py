@@ -11,4 +11,5 @@ Rejoins and other jobs around a failover are in `failover`.
 `aged_site`        runs the jobs on such an archive, and measures what each costs
 `undoing`          logs transactions on a server, and undoes them without a node
 `undo_site`        a source with a node, on which tests make mistakes and run ``kingbus binlogs undo``
+`spare_site`       the same with an archive and a spare server, for ``--spare``
 """

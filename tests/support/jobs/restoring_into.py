@@ -24,6 +24,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.jobs.copies import fill
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
 from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
 from kingbus_node.jobs.recovery.restore.served_log import Restore
@@ -137,3 +138,8 @@ class ArchivedSource:
             into = RestoreInto(restore, session)
             plan = into.plan(RestoreRequest(**request))
             return plan if dry_run else into.run(plan, config.serve, listen, Path(temp))
+
+
+def ending_at_the_last_moment(why=Reason.INTERRUPTED):
+    """End a load when it has created everything, but has not recorded that."""
+    return mock.patch.object(fill.Histograms, "build", side_effect=OperationError("ended", why))

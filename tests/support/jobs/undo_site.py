@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import time
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -134,3 +135,10 @@ class UndoSite:
         before = self.rows(), self.end()
         yield
         assert (self.rows(), self.end()) == before
+
+
+def now(site):
+    """Return a time between the earlier and the later commits. MariaDB logs only seconds."""
+    moment = int(time.time()) + 1 if site.is_mariadb else time.time()
+    wait_until(lambda: time.time() > moment, 90, "the next second")
+    return moment

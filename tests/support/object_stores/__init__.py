@@ -7,4 +7,5 @@
 `counting_store`  a stand-in for S3 that counts requests, and can serve millions of computed objects
 `s3_proxy`        a proxy that records requests and injects faults
 `s3_admin`        the requests of a bucket's administrator: versioning and Object Lock
+`cold_storage`    a fixture that puts objects of any bucket into cold storage
 """

@@ -16,5 +16,5 @@ An ordinary server comes from the pool in `testbeds.fixtures`. The servers build
 `query_accounts`   the account that ``kingbus users add --query-as`` creates
 `backups`          logical backups that are taken without Kingbus, and servers that are restored from them
 `domains`          writes to MariaDB GTID domains, and deletes them
-`switching`        promotes, resets, purges or restores a server by hand
+`switching`        promotes, resets, purges or restores a server by hand, and waits for a refused replica
 """

@@ -1,4 +1,7 @@
-"""Manual source switches: promoting a replica, and resetting, purging or restoring a server as a DBA would."""
+"""Manual source switches: promoting a replica, and resetting, purging or restoring a server as a DBA would.
+
+A switch can leave a replica with a position that cannot be served: see `wait_replica_refused`.
+"""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.nodes.connection_table import open_dump
 from unit.cluster.fake_leader_term import FakeLeaderTerm
-from unit.serve.test_connections import open_dump
 from unit.source.harness import MemoryLog
 
 from kingbus_node.admin.commands import AdminCommands

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from unit.backup.test_backups import Archive, make  # noqa: F401
+from unit.backup.archives import Archive
 
 from kingbus_node.archive.format import object_name, pack
 from kingbus_node.archive.ranges import restorable_ranges
@@ -20,8 +20,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.jobs.copies.backups import choose_backup
 from kingbus_node.store.metadata import ArchiveGap, Metadata
 from kingbus_node.store.state import LogState
-
-# ruff: noqa: F811
 
 
 def all_ranges(archive):

@@ -10,9 +10,8 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from unit.backup.test_backups import make  # noqa: F401
-from unit.restore.histories import MINUTE
-from unit.restore.test_cold_storage import cold, objects  # noqa: F401
+from support.object_stores.cold_storage import cold as cold
+from unit.restore.histories import MINUTE, objects
 
 from kingbus_node.api.binlogs import Binlog
 from kingbus_node.archive.backups import manifest_name, part_names
@@ -26,8 +25,6 @@ from kingbus_node.jobs.recovery.restore.cold_target import open_restore
 from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
 from kingbus_node.jobs.recovery.restore.start import check_binlogs
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
-
-# ruff: noqa: F811
 
 PLAN = [*["one", "store"] * 4, "file"] * 15 + ["one"]
 """Object n holds transaction n, and a file starts in the objects 1, 5, 9 and so on."""

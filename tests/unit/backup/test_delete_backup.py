@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from unit.backup.test_backups import FILES, Archive, flip_byte
+from unit.backup.archives import FILES, Archive, flip_byte
 
 from kingbus_node.archive.backups import BackupKind
 from kingbus_node.binlog.constants import Flavor

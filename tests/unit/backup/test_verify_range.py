@@ -6,7 +6,7 @@ import json
 from contextlib import ExitStack
 
 import pytest
-from unit.backup.test_backups import Archive, flip_byte
+from unit.backup.archives import Archive, flip_byte
 from unit.restore.histories import BEGIN, SOURCE_UUID
 
 from kingbus_node.archive.bucket import Bucket

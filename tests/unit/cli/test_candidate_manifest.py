@@ -10,7 +10,7 @@ import pytest
 import yaml
 from support import not_linux
 from support.commands import run
-from unit.cli.test_kubectl import Kubectl, cluster
+from unit.cli.fake_kubectl import Kubectl, cluster
 from unit.operator.builders import built, inputs
 
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest

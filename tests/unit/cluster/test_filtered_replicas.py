@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from unit.serve.test_connections import NEW_DUMP
+from support.nodes.connection_table import NEW_DUMP
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.filtered_recorder import FilteredRecorder

@@ -11,11 +11,12 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
@@ -112,3 +113,21 @@ def with_failover(seen, **settings):
     source = seen.config.source
     source = source.model_copy(update={"failover": source.failover.model_copy(update=settings)})
     return replace(seen, config=seen.config.model_copy(update={"source": source}))
+
+
+def server(upstream=None):
+    return replace(MYSQL, upstream=upstream)
+
+
+def replica(host="n2", io="Connecting", sql="Yes", errno=2003, uuid="ours", options=None, has_list=False):
+    channel = ChannelStatus(
+        "",
+        Address(host, 3306),
+        "repl",
+        ServerIdentity(0, uuid),
+        io != "No",
+        io == "Yes",
+        sql != "No",
+        receiver_error=ThreadError(errno),
+    )
+    return server(upstream_of([channel], options or {"RETRY_COUNT": 0}, has_list=has_list))

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from unit.failover.observations import DB1, DB2, observation, source_status
-from unit.failover.test_repointing import replica, server
+from unit.failover.observations import DB1, DB2, observation, replica, server, source_status
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 from copy import copy
-from dataclasses import replace
 
 import pytest
 from unit.failover.leader import Leader, member
-from unit.failover.observations import DB1, DB2, MYSQL, observation
+from unit.failover.observations import DB1, DB2, observation, replica
 
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.errors import StillStopping
-from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, ChannelStatus, ThreadError
-from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
 from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
@@ -33,24 +31,6 @@ def topology(**metadata):
     members = [member(name, leader=name == "leader", reachable=name != "dead") for name in NODES]
     nodes = node_addresses(members, lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}, 1.0)
     return observation(metadata=metadata, nodes=nodes)
-
-
-def server(upstream=None):
-    return replace(MYSQL, upstream=upstream)
-
-
-def replica(host="n2", io="Connecting", sql="Yes", errno=2003, uuid="ours", options=None, has_list=False):
-    channel = ChannelStatus(
-        "",
-        Address(host, 3306),
-        "repl",
-        ServerIdentity(0, uuid),
-        io != "No",
-        io == "Yes",
-        sql != "No",
-        receiver_error=ThreadError(errno),
-    )
-    return server(upstream_of([channel], options or {"RETRY_COUNT": 0}, has_list=has_list))
 
 
 @pytest.mark.parametrize(

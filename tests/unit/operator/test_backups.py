@@ -10,7 +10,8 @@ from support.commands import run
 from unit.operator.builders import built, inputs
 from unit.operator.fake_api import FakeApi, observe_objects
 from unit.operator.model import running
-from unit.operator.test_status import status_of, with_archive
+from unit.operator.specs import ARCHIVE, BACKUPS
+from unit.operator.statuses import status_of, with_archive
 
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_operator.api.status import Status
@@ -21,12 +22,6 @@ from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.backup_jobs import stall_reason
 from kingbus_operator.planning.observed import ArchiveView, dig
 
-ARCHIVE = {
-    "url": "gs://binlogs/orders",
-    "credentialsSecretRef": {"name": "account"},
-    "encryption": {"keySecretRef": {"name": "keys"}},
-}
-BACKUPS = {"schedule": "@daily", "credentialsSecretRef": {"name": "dump"}, "toolImage": "mysql:8.4"}
 FAILOVER = {"mode": "Manual", "candidates": [{"host": "db2"}]}
 
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from unit.operator.builders import built, inputs
 from unit.operator.model import Model, desired, running
-from unit.operator.test_backups import ARCHIVE, BACKUPS
-from unit.operator.test_status import status_of, with_archive
+from unit.operator.specs import ARCHIVE, BACKUPS
+from unit.operator.statuses import status_of, with_archive
 
 from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import BootstrapCluster

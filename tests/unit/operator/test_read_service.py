@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 
 import pytest
 from unit.operator.model import Model, desired
-from unit.operator.test_reloads import source
+from unit.operator.specs import source
 
 from kingbus_node.api.failover import ServerHealth
 from kingbus_operator.kube.nodes import node_view

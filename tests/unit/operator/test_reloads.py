@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 import pytest
 from unit.operator.builders import inputs
 from unit.operator.model import Model, desired, disruptive, spec
+from unit.operator.specs import source
 from unit.operator.statuses import condition, status_of
 
 from kingbus_node.api.cluster import ConfigStatus
@@ -19,12 +20,6 @@ from kingbus_operator.planning.observed import ConfigView
 from kingbus_operator.planning.plan import plan
 
 KEY = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----"
-
-
-def source(endpoint="db", others=None, **failover):
-    failover = {"mode": "Manual", "candidates": [{"host": "db2"}], **failover}
-    fields = {"endpoints": [{"host": endpoint}], "credentialsSecretRef": {"name": "s"}, "failover": failover}
-    return fields | (others or {})
 
 
 ADDED = source(others={"publicKeys": [KEY]}, candidates=[{"host": "db2"}, {"host": "db3"}], revision=1)

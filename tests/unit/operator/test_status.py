@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from unit.operator.model import Model, desired, name, running
-from unit.operator.statuses import LATER, NOW, condition, status_of
+from unit.operator.statuses import LATER, NOW, condition, status_of, with_archive
 
 from kingbus_operator.api.status import Status
-from kingbus_operator.api.types import Archive, Json
+from kingbus_operator.api.types import Json
 from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
@@ -110,14 +110,6 @@ def test_source_warnings_appear_in_connected_condition() -> None:
     source = SourceView("db:3306", "connected", configured=("db:3306",), warnings=("db will ask for a key",))
     connected = condition(status_of(world, with_source(world, source)), "SourceConnected")
     assert (connected["status"], connected["message"]) == ("True", "replicating from db:3306. db will ask for a key")
-
-
-def with_archive(world: Model, archive: ArchiveView | None) -> Observed:
-    """Return an observation in which the nodes report this archive state."""
-    if world.wanted.cluster.spec.archive is None:
-        world.change(archive=Archive(url="s3://binlogs/orders", interval="1h"))
-    seen = world.observed()
-    return replace(seen, pods=[replace(pod, node=pod.node and replace(pod.node, archive=archive)) for pod in seen.pods])
 
 
 @pytest.mark.parametrize(

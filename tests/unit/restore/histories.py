@@ -284,3 +284,8 @@ def gtids_up_to(source: Source, count: int) -> str:
     if source.flavor is Flavor.MARIADB:
         return f"0-1-{count}"
     return f"{SOURCE_UUID}:1-{count}" if count > 1 else f"{SOURCE_UUID}:1"
+
+
+def objects(directory):
+    """Return the names of the objects by their number, from 1."""
+    return {number: f"a/{path.name}" for number, path in enumerate(sorted((directory / "bucket" / "a").iterdir()), 1)}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from unit.restore.test_table_selection import FUNCTION, TABLES, key, trigger
+from unit.restore.statements import FUNCTION, TABLES, key, trigger
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.statements import judge_statement

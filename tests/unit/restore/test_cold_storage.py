@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from unit.restore.histories import MINUTE, archived, gtids_up_to, restored_gtids
+from support.object_stores.cold_storage import cold as cold
+from unit.restore.histories import MINUTE, archived, gtids_up_to, objects, restored_gtids
 
-from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.verify import Verification
@@ -20,26 +20,6 @@ from kingbus_node.store.errors import RestoreError, StoreError
 OBJECTS = 9
 PLAN = ["one", "store", *["file", "one", "store"] * (OBJECTS - 1)]
 """Object n holds file n with transaction n."""
-
-
-@pytest.fixture
-def cold(monkeypatch):
-    """Return the set of names that cannot be read."""
-    names, read = set(), Bucket.read
-
-    def read_unless_cold(bucket, name, end):
-        if name in names:
-            raise ColdObjectError(bucket.url, name)
-        return read(bucket, name, end)
-
-    monkeypatch.setattr(Bucket, "read", read_unless_cold)
-    monkeypatch.setattr(Bucket, "has_cold_classes", True)
-    return names
-
-
-def objects(directory):
-    """Return the names of the objects by their number, from 1."""
-    return {number: f"a/{path.name}" for number, path in enumerate(sorted((directory / "bucket" / "a").iterdir()), 1)}
 
 
 @pytest.mark.parametrize("frozen", [{1}, {5}, {1, 2, 3, 4, 5, 6}, {2, 5, 6}], ids=str)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from unit.restore.histories import archived, gtids_up_to
-from unit.restore.test_cold_storage import cold, objects  # noqa: F401
+from support.object_stores.cold_storage import cold as cold
+from unit.restore.histories import archived, gtids_up_to, objects
 
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
@@ -51,7 +51,7 @@ def test_old_file_is_found_by_its_name():
 
 @pytest.mark.parametrize("lost", [{1, 2, 3, 4, 5, 6}, {6}, {3, 6}], ids=str)
 @pytest.mark.parametrize("refusal", ["no unbroken binlogs", "is in cold storage"])
-def test_unreadable_old_file_stops_only_a_replay_that_needs_it(lost, refusal, cold):  # noqa: F811
+def test_unreadable_old_file_stops_only_a_replay_that_needs_it(lost, refusal, cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
         for name in map(objects(directory).get, lost):
             if "cold" in refusal:

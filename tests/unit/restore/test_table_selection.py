@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from click.testing import CliRunner
+from unit.restore.statements import FUNCTION, TABLES, key, trigger
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.tables import AllowedTables
@@ -13,17 +14,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
 
-TABLES = [f"CREATE TABLE {name} (id INT PRIMARY KEY)" for name in "tabc"]
 DELETE_A, UPDATE_A, DELETE_B = ("a", ChangeKind.DELETE), ("a", ChangeKind.UPDATE), ("b", ChangeKind.DELETE)
-FUNCTION = "CREATE FUNCTION f() RETURNS INT BEGIN {}; RETURN 1; END"
-
-
-def key(child: str, parent: str, actions: str = "") -> str:
-    return f"ALTER TABLE {child} ADD CONSTRAINT `K` FOREIGN KEY (id) REFERENCES {parent} (id) {actions}"
-
-
-def trigger(table: str, body: str, event: str = "INSERT") -> str:
-    return f"/*!50003 CREATE*/ /*!50003 TRIGGER g{table} AFTER {event} ON {table} FOR EACH ROW {body} */"
 
 
 def select(history, pattern: str = "d.t", *, ignore_case: bool = False) -> TableSelection:

@@ -12,64 +12,32 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.binlogs import captured
-from support.binlogs.make import Maker
+from unit.search.built_events import (
+    FILE,
+    MIB,
+    PLAIN,
+    delete,
+    found,
+    large_event,
+    large_row,
+    payload,
+    rows,
+    rows_start,
+    table_map,
+    tables,
+)
 
 from kingbus_node.binlog import stream
 from kingbus_node.binlog.constants import EventType
-from kingbus_node.binlog.table_names import ChangeKind, TablePattern
+from kingbus_node.binlog.table_names import ChangeKind
 from kingbus_node.jobs.recovery.search import scanner
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, IncompleteError, Match, Note, Run
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.jobs.recovery.search.spool import Spool
 
-FILE, PLAIN = Maker(), Maker(checksum=False)
 CAPTURED = ["mysql-9.7.4-000001", "mysql-9.7.4-000003", "mariadb-10.11.19-000001", "mariadb-10.11.19-000003"]
-MIB = 1 << 20
 SECOND = 1_000_000
 STATEMENTS = st.tuples(st.sampled_from([b"t", b"u"]), st.integers(1, 30), st.booleans())  # table, rows, is a delete
-
-
-def table_map(name, maker=FILE, types=b"\xfc"):
-    """Return the TABLE_MAP of d.`name`, with one LONGBLOB column. The table's id is its name."""
-    return maker.event(EventType.TABLE_MAP, name.ljust(8, b"\0") + b"\1d\0\1" + name + b"\0\1" + types + b"\1\4\1")
-
-
-def rows_start(name):
-    return name.ljust(8, b"\0") + b"\2\0\1\1"
-
-
-def rows(name, count, maker=FILE, kind=EventType.DELETE_ROWS):
-    return maker.event(kind, rows_start(name) + b"\0\1\0\0\0x" * count)
-
-
-def delete(number, name=b"t", count=1, second=None):
-    gtid = FILE.gtid(number)
-    if second is not None:
-        gtid = PLAIN.event(EventType.MARIADB_GTID, struct.pack("<QIB6x", number, 0, 0))
-        return [struct.pack("<I", second) + gtid[4:], table_map(name, PLAIN), rows(name, count, PLAIN), PLAIN.xid()]
-    return [gtid, FILE.query(b"BEGIN"), table_map(name), rows(name, count), FILE.xid()]
-
-
-def payload(packed, size):
-    fields = b"\2\1\0" + b"\3\x09\xfe" + size.to_bytes(8, "little") + b"\0"
-    return FILE.event(EventType.TRANSACTION_PAYLOAD, fields + packed)
-
-
-def found(*parts, spool=None, **criteria):
-    """Search lists of chunks and gaps. Return each match as (GTID number, table, rows), and gaps and notes as types."""
-    binlogs = [part if isinstance(part, Gap) else Run("f", 4, iter(part)) for part in parts]
-    out = []
-    for each in Search(Criteria(**criteria), spool).run(binlogs):
-        if isinstance(each, Match):
-            number = int(each.gtid.replace("-", ":").rpartition(":")[2])
-            out += [(number, str(change.table), change.rows) for change in each.changes]
-        else:
-            out.append(type(each))
-    return out
-
-
-def tables(*patterns):
-    return [TablePattern.parse(pattern, ignore_case=True) for pattern in patterns]
 
 
 @given(
@@ -118,19 +86,6 @@ def test_corrupt_events_give_results_or_gaps_and_no_exception(name, damage):
         for each in Search(Criteria(), spool).run([Run("f", 4, iter([b"".join(events)]))]):
             for change in each.changes if isinstance(each, Match) else ():
                 assert list(spool.rows(change.kept))
-
-
-def large_row(size):
-    """Yield the rows of an event in chunks: one value of `size` bytes, and a NULL."""
-    yield b"\0" + size.to_bytes(4, "little")
-    yield from (bytes(MIB) for _ in range(size // MIB))
-    yield b"\1"
-
-
-def large_event(size):
-    start = PLAIN.event(EventType.DELETE_ROWS, rows_start(b"t"))
-    yield start[:9] + (len(start) + size + 6).to_bytes(4, "little") + start[13:]
-    yield from large_row(size)
 
 
 def packed(compressor, chunks):

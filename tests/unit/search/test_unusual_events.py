@@ -8,7 +8,7 @@ from contextlib import closing
 from itertools import chain
 
 import pytest
-from unit.search.test_scanner import FILE, MIB, PLAIN, delete, found, large_event, payload, rows, table_map, tables
+from unit.search.built_events import FILE, MIB, PLAIN, delete, found, large_event, payload, rows, table_map, tables
 
 from kingbus_node.binlog import stream
 from kingbus_node.binlog.build import make_event

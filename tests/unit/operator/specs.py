@@ -1,0 +1,16 @@
+"""Sections of a BinlogCluster's spec that several tests use."""
+
+from __future__ import annotations
+
+ARCHIVE = {
+    "url": "gs://binlogs/orders",
+    "credentialsSecretRef": {"name": "account"},
+    "encryption": {"keySecretRef": {"name": "keys"}},
+}
+BACKUPS = {"schedule": "@daily", "credentialsSecretRef": {"name": "dump"}, "toolImage": "mysql:8.4"}
+
+
+def source(endpoint="db", others=None, **failover):
+    failover = {"mode": "Manual", "candidates": [{"host": "db2"}], **failover}
+    fields = {"endpoints": [{"host": endpoint}], "credentialsSecretRef": {"name": "s"}, "failover": failover}
+    return fields | (others or {})
