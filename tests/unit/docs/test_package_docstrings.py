@@ -11,6 +11,7 @@ from support.paths import ROOT
 
 _NODE = ROOT / "node/kingbus_node"
 _OPERATOR = ROOT / "operator/kingbus_operator"
+_SUPPORT = ROOT / "tests/support"
 
 # A lower-case name between single backticks. A class or a constant may follow it, as in `errors.BinlogError`.
 _MODULE = re.compile(r"(?<!`)`([a-z_][a-z0-9_.]*)(?:\.[A-Z]\w*)?`(?!`)")
@@ -37,7 +38,7 @@ def missing_names(docstring: str, package: Path, top: Path) -> list[str]:
     return missing
 
 
-@pytest.mark.parametrize("top", [_NODE, _OPERATOR], ids=["node", "operator"])
+@pytest.mark.parametrize("top", [_NODE, _OPERATOR, _SUPPORT], ids=["node", "operator", "support"])
 def test_package_docstrings_name_modules_and_paths_that_exist(top: Path) -> None:
     files = sorted(top.rglob("__init__.py"))
     assert files
