@@ -20,6 +20,7 @@ from typing import Final, Self
 from urllib.parse import quote
 
 from kingbus_node.util.pem import client_context
+from kingbus_node.util.problems import ProblemError
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 
@@ -32,7 +33,7 @@ _MAX_USER: Final = 200  # characters; a node refuses a long header
 _STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE_HEADER`
 
 
-class AdminError(Exception):
+class AdminError(ProblemError):
     """A request has failed. The message is for users."""
 
 

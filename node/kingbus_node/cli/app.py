@@ -94,7 +94,7 @@ class _LazyGroup(click.Group):
             from kingbus_node.cli.job import WorkLeftError
             from kingbus_node.cli.output import printable
 
-            message = printable(str(error), lines=True)
+            message = printable(error, lines=True)
             if isinstance(error, WorkLeftError):
                 raise WorkLeftError(message) from error
             raise click.ClickException(message) from error

@@ -16,6 +16,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.cli.options import default_directory
 from kingbus_node.cli.output import printable
+from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import catch_shutdown_signals, interruptible
 
 if TYPE_CHECKING:
@@ -94,14 +95,14 @@ class JobOptions:
         except ServerError as error:
             where = "" if server is None else f"{server}: "
             advice = f". {again}" if isinstance(error, Disconnected) else ""
-            raise click.ClickException(printable(f"{where}{error}{advice}")) from error
+            raise click.ClickException(printable(Message(where, error, advice))) from error
         except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
             if isinstance(error, ThawNeededError):
                 for location in error.locations:
                     print_cold(location)
             if isinstance(error, OperationError) and error.reason is Reason.PLUGIN:
-                raise WorkLeftError(printable(str(error))) from error
-            raise click.ClickException(printable(str(error), lines=True)) from error
+                raise WorkLeftError(printable(error)) from error
+            raise click.ClickException(printable(error, lines=True)) from error
         if observer.prints_script:
             click.echo(DRY_RUN_END)
 

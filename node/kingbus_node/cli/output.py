@@ -20,6 +20,7 @@ from rich.table import Table
 from rich.text import Text
 
 from kingbus_node.cli.typed import spelling
+from kingbus_node.util import problems
 
 Format = Literal["table", "json", "yaml"]
 
@@ -60,9 +61,11 @@ def escaped(value: str, *, lines: bool = False) -> str:
     return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
 
 
-def printable(message: str, *, lines: bool = False) -> str:
-    """Escape a message, and spell its suggested commands for this user. For SQL and row data, use `escaped`."""
-    return escaped(spelling().message(message) if "`" in message else message, lines=lines)
+def printable(message: problems.Text | problems.Problem | Exception, *, lines: bool = False) -> str:
+    """Render a message for this user, and escape it. For SQL and row data, use `escaped`."""
+    if isinstance(message, str) and "`" not in message:
+        return escaped(message, lines=lines)  # most cells of a table, which need not wait for the spelling
+    return escaped(problems.Message(message).render(spelling()), lines=lines)
 
 
 def as_json(value: object, *, indent: int | None = None) -> str:
@@ -171,7 +174,7 @@ def print_result(response: object, form: Format, message: str) -> None:
         print_data(response, form)
 
 
-def print_outcome(fields: Mapping[str, object], lines: Iterable[str], form: Format, *, dry_run: bool) -> None:
+def print_outcome(fields: Mapping[str, object], lines: Iterable[problems.Text], form: Format, *, dry_run: bool) -> None:
     """Print `fields` as JSON or YAML, or else `lines`. A dry run adds the lines to its SQL script, as comments."""
     if form != "table" and not dry_run:
         print_data(fields, form)

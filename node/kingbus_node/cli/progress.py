@@ -13,6 +13,7 @@ from kingbus_node.cli import output
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 from kingbus_node.util.signals import ShutdownSignal
 
 _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
@@ -38,7 +39,7 @@ class Progress(Observer):
     def step(self, text: str) -> None:
         self.note(f"{text}.")
 
-    def note(self, text: str) -> None:
+    def note(self, text: Text) -> None:
         self.clear()
         if self.prints_script:
             click.echo(f"-- {output.printable(text)}")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.util.problems import ProblemError
+
 ER_VIEW_INVALID: Final = 1356
 UNUSABLE_VIEW: Final = (ER_VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
 """The errors of SHOW CREATE VIEW for a view whose names, syntax or collations no longer fit."""
@@ -28,7 +30,7 @@ class Cause(StrEnum):
     SESSIONS_BLOCKED = "sessions_blocked"  # a semi-sync source accepts connections, but does not answer them
 
 
-class ServerError(Exception):
+class ServerError(ProblemError):
     """The base class. The message is shown to users, and never contains a secret."""
 
 

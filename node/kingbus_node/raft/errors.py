@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from kingbus_node.util.problems import ProblemError
 
-class ConsensusError(Exception):
+
+class ConsensusError(ProblemError):
     """The base class of all Raft and cluster errors."""
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from kingbus_node.util.problems import ProblemError
 
-class StoreError(Exception):
+
+class StoreError(ProblemError):
     """The base class of this package's errors."""
 
 

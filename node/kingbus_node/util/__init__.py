@@ -7,6 +7,7 @@ Among them:
 `read_token`   the names under which ``kingbus setup`` and the operator keep the read-only token
 `rotating`     the further secrets that a node accepts while one is being changed
 `sql_syntax`   splits SQL into tokens; `binlog.statement_kind` and `dbserver.create_table` read whole statements
+`problems`     the type of a problem, with its summary, cause and advice, and the base class of errors for users
 `suggestions`  builds the commands that messages suggest
 `waiting`      polls for a condition outside this process
 

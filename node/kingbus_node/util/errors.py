@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+from kingbus_node.util.problems import AnyCause, ProblemError, Text
+
 
 class Rejection(Enum):
     """The kinds of rejection. The numbers are part of the peer protocol, and the admin API uses them as statuses."""
@@ -26,7 +28,7 @@ class Rejection(Enum):
         return cls.REMOTE_FAILED
 
 
-class CommandRejected(Exception):
+class CommandRejected(ProblemError):
     """A command was rejected, for a reason that is shown to the client.
 
     :param retryable: no node could run the command just now, so a retry may succeed
@@ -34,9 +36,17 @@ class CommandRejected(Exception):
     """
 
     def __init__(
-        self, detail: str, kind: Rejection = Rejection.CONFLICT, /, *, retryable: bool = False, **extra: object
+        self,
+        summary: Text,
+        kind: Rejection = Rejection.CONFLICT,
+        /,
+        *,
+        cause: AnyCause = "",
+        advice: Text = "",
+        retryable: bool = False,
+        **extra: object,
     ) -> None:
-        super().__init__(detail)
+        super().__init__(summary, code=kind.name.lower(), cause=cause, advice=advice)
         self.kind = kind
         self.retryable = retryable
         self.extra = extra

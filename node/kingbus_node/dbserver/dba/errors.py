@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import StrEnum, auto
 
+from kingbus_node.util.problems import AnyCause, ProblemError, Text
+
 
 class Reason(StrEnum):
     """The kinds of refusal and failure."""
@@ -28,11 +30,13 @@ class Reason(StrEnum):
     INTERRUPTED = auto()
 
 
-class OperationError(Exception):
-    """A refusal or a failure. The message is shown to users, and never contains a password."""
+class OperationError(ProblemError):
+    """A refusal or a failure. `reason` is its problem's code."""
 
-    def __init__(self, message: str, reason: Reason = Reason.OTHER) -> None:
-        super().__init__(message)
+    def __init__(
+        self, summary: Text, reason: Reason = Reason.OTHER, *, cause: AnyCause = "", advice: Text = ""
+    ) -> None:
+        super().__init__(summary, code=reason, cause=cause, advice=advice)
         self.reason = reason
 
 

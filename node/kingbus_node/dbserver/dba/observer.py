@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 
 class Observer:
@@ -17,15 +18,15 @@ class Observer:
 
     def __init__(self, *, dry_run: bool = False) -> None:
         self.dry_run = dry_run
-        self._noted: set[str] = set()
+        self._noted: set[Text] = set()
 
     def step(self, text: str) -> None:
         """Announce the next step, in the imperative: "Make db2:3306 read-only"."""
 
-    def note(self, text: str) -> None:
+    def note(self, text: Text) -> None:
         """Tell the user something that is not a step, such as a warning, in whole sentences."""
 
-    def note_once(self, text: str) -> None:
+    def note_once(self, text: Text) -> None:
         """Like `note`, unless the command has already said this."""
         if text not in self._noted:
             self._noted.add(text)

@@ -40,6 +40,7 @@ from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
+from kingbus_node.util.problems import Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.rewind.automatic")
@@ -83,8 +84,8 @@ class _LogObserver(Observer):
     def step(self, text: str) -> None:
         self.note(text)
 
-    def note(self, text: str) -> None:
-        logger.info("rewind of %s: %s", self._server, text.strip())
+    def note(self, text: Text) -> None:
+        logger.info("rewind of %s: %s", self._server, str(text).strip())
 
 
 class RewindChild:

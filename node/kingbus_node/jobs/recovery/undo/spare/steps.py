@@ -39,6 +39,7 @@ from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareErro
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 from kingbus_node.util.threads import in_thread
 
 MAX_COMPARED: Final = 100
@@ -289,7 +290,7 @@ class _WithoutDryRun(Observer):
     def step(self, text: str) -> None:
         self._observer.step(text)
 
-    def note(self, text: str) -> None:
+    def note(self, text: Text) -> None:
         self._observer.note(text)
 
     def progress(self, what: str, done: int, total: int, unit: str = "") -> None:

@@ -1,0 +1,138 @@
+"""A problem is data until it is printed.
+
+A `Problem` says what is wrong, why, and what to do. Its commands are `Suggestion` parts of a `Message`. The code that
+finds a problem does not know who will read it, so only the program that shows it calls `render`, with its reader's
+`Spelling`. ``str`` gives the neutral form, which goes into logs and into the text fields of JSON.
+
+To add to a problem, put it into another one as its cause, or into a `Message`. To use a part of it, read that field.
+Never cut its text apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from kingbus_node.util.suggestions import Spelling, Suggestion
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class Message:
+    """Text with commands as typed parts: ``Message("Run ", suggest("source promote"), " first")``."""
+
+    parts: tuple[str | Suggestion, ...]
+
+    def __init__(self, *pieces: object) -> None:
+        """Join the pieces. A message, a problem or a `ProblemError` keeps its commands, and the rest becomes text."""
+        parts: list[str | Suggestion] = []
+        for piece in pieces:
+            for part in _parts_of(piece):
+                if isinstance(part, str) and parts and isinstance(parts[-1], str):
+                    parts[-1] += part
+                elif part != "":
+                    parts.append(part)
+        object.__setattr__(self, "parts", tuple(parts))
+
+    @classmethod
+    def join(cls, separator: str, items: Iterable[object]) -> Message:
+        """Join the items with `separator` between them, like ``str.join``."""
+        pieces: list[object] = []
+        for item in items:
+            pieces += [separator, item]
+        return cls(*pieces[1:])
+
+    @property
+    def commands(self) -> list[Suggestion]:
+        return [part for part in self.parts if isinstance(part, Suggestion)]
+
+    def render(self, spelling: Spelling) -> str:
+        """Return the text for one reader, with each command between backticks, ready to be pasted."""
+        rendered = []
+        for part in self.parts:
+            if isinstance(part, Suggestion):
+                rendered.append(f"`{spelling.command(part)}`")
+            else:
+                rendered.append(spelling.message(part))  # it may quote a text field that a node has sent
+        return "".join(rendered)
+
+    def __str__(self) -> str:
+        return "".join(map(str, self.parts))
+
+    def __bool__(self) -> bool:
+        return bool(self.parts)
+
+
+Text: TypeAlias = str | Message
+"""Text for users. A plain string will do where there is no command."""
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that a user needs to know about and can act on.
+
+    :ivar code: the kind of problem, for programs and tests. It is a member of the reporting package's enum
+    :ivar summary: what has happened, and to what
+    :ivar cause: why it has happened: text, or the problem that has led to this one
+    :ivar advice: what to do next
+    """
+
+    code: str
+    summary: Text
+    cause: Text | Problem = ""
+    advice: Text = ""
+
+    @property
+    def message(self) -> Message:
+        """The whole problem in one line: ``summary: cause. Advice``. Advice in lower case follows a colon instead."""
+        facts = Message(self.summary)
+        if cause := Message(self.cause):
+            facts = Message(facts, ": ", cause)
+        if not self.advice:
+            return facts
+        separator = ": " if str(self.advice)[0].islower() else ". "
+        return Message(facts, separator, self.advice)
+
+    def render(self, spelling: Spelling) -> str:
+        return self.message.render(spelling)
+
+    def __str__(self) -> str:
+        return str(self.message)
+
+
+AnyCause: TypeAlias = Text | Problem | BaseException
+"""What may be given as the cause of an error."""
+
+
+class ProblemError(Exception):
+    """The base class of the errors that users see. Their text never contains a secret.
+
+    The arguments become the fields of `problem`. Without a `code`, the error's class names the kind of problem.
+    """
+
+    def __init__(self, summary: Text = "", *, code: str = "", cause: AnyCause = "", advice: Text = "") -> None:
+        self.problem: Problem = Problem(code or type(self).__name__, summary, _as_data(cause), advice)
+        super().__init__(str(self.problem))
+
+
+def _as_data(cause: AnyCause) -> Text | Problem:
+    """Replace an exception with its problem or its text, so that a problem can be compared and pickled."""
+    if isinstance(cause, ProblemError):
+        return cause.problem
+    if isinstance(cause, BaseException):
+        return str(cause)
+    return cause
+
+
+def _parts_of(piece: object) -> tuple[str | Suggestion, ...]:
+    match piece:
+        case Suggestion():
+            return (piece,)
+        case Message():
+            return piece.parts
+        case Problem():
+            return piece.message.parts
+        case ProblemError():
+            return piece.problem.message.parts
+        case _:
+            return (str(piece),)

@@ -1,0 +1,53 @@
+"""A problem keeps its parts, and its commands stay typed, until it is rendered for a reader."""
+
+from __future__ import annotations
+
+import pickle
+
+import pytest
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.util.problems import Message, Problem, ProblemError
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
+
+STATUS = suggest("status")
+
+
+@pytest.mark.parametrize(
+    ("cause", "advice", "expected"),
+    [
+        ("", "", "it failed"),
+        ("the disk is full", "", "it failed: the disk is full"),
+        ("the disk is full", "Free some space", "it failed: the disk is full. Free some space"),
+        ("", Message("see ", STATUS), "it failed: see `kingbus status`"),
+        (Problem("inner", "no space", advice="Free some"), "", "it failed: no space. Free some"),
+    ],
+)
+def test_problem_is_one_line(cause, advice, expected):
+    assert str(Problem("code", "it failed", cause, advice)) == expected
+
+
+def test_command_stays_typed_inside_another_error():
+    inner = OperationError("db1 is the source", Reason.IN_USE, advice=Message("See ", STATUS))
+    outer = OperationError("cannot retire db1", cause=inner)
+    assert outer.problem.cause.code == Reason.IN_USE
+    assert Message("Error: ", outer).commands == [STATUS]
+    assert outer.problem.render(FOR_PLUGIN) == "cannot retire db1: db1 is the source. See `kubectl kingbus status`"
+
+
+def test_command_in_a_nodes_text_is_spelt_for_the_reader():
+    assert Message("kb-1: ", "see `kingbus status`").render(FOR_PLUGIN) == "kb-1: see `kubectl kingbus status`"
+
+
+def test_join_keeps_commands():
+    joined = Message.join("; ", ["a", Message("run ", STATUS), 3])
+    assert joined.parts == ("a; run ", STATUS, "; 3")
+    assert not Message.join("; ", [])
+
+
+def test_error_reaches_another_process_whatever_its_cause():
+    error = ProblemError("cannot read", cause=QueryError(1045, "denied"), advice=Message("See ", STATUS))
+    copy = pickle.loads(pickle.dumps(error))
+    assert copy.problem == error.problem
+    assert str(copy) == str(error)
