@@ -48,6 +48,6 @@ def test_join_keeps_commands():
 
 def test_error_reaches_another_process_whatever_its_cause():
     error = ProblemError("cannot read", cause=QueryError(1045, "denied"), advice=Message("See ", STATUS))
-    copy = pickle.loads(pickle.dumps(error))
+    copy = pickle.loads(pickle.dumps(error))  # noqa: S301
     assert copy.problem == error.problem
     assert str(copy) == str(error)
