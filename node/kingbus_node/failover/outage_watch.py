@@ -69,7 +69,7 @@ _ANSWERS: Final[dict[Found, bool | str]] = {
 
 
 class OutageWatch:
-    """Keeps `Topology.outage` up to date. It has its own thread, because a promotion can take long."""
+    """Tells `Topology` of each outage. It has its own thread, because a promotion can take long."""
 
     def __init__(
         self, topology: Topology, cluster: Cluster, ingest: IngestManager, on_answer: Callable[[], None]
@@ -94,7 +94,7 @@ class OutageWatch:
         self._asking: Future[Outage] | None = None
         self._probe: Future[bool | None] | None = None
         self._candidate_reaches: bool | None = None
-        self._topology.outage = None
+        self._topology.clear_outage()
 
     @contextlib.contextmanager
     def running(self, leader_term: LeaderTerm) -> Iterator[None]:
@@ -126,7 +126,7 @@ class OutageWatch:
                 candidate_reaches=self._candidate_reaches,
                 was_vacant=self._was_vacant,
             )
-            self._topology.outage = self._with_times(seen, outage)
+            self._topology.note_outage(self._with_times(seen, outage))
             if seen.outage is None or _findings(seen.outage) != _findings(outage):
                 self._on_answer()
             if is_gone(self._topology.observe()):

@@ -116,7 +116,7 @@ class TopologyReconciler:
                     self._repointer.check(
                         leader_term, seen, endpoint, status, urgent=seen.poll(seen.source).failed or seen.is_stalled
                     )
-            if failure := self._topology.repoint_failures.get(endpoint):
+            if failure := self._topology.repoint_failure(endpoint):
                 problems.append((endpoint, failure))
         # These problems end the protection, for which a read replica does not count. Its own status shows its state.
         if texts := [text for endpoint, text in problems if not seen.is_reads_only(endpoint)]:

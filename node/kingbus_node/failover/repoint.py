@@ -79,7 +79,7 @@ class Repointer:
         lock = self._topology.repoint_lock(endpoint)
         if not seen.is_stranded(endpoint, status):
             self._waits.pop(endpoint, None)
-            self._topology.repoint_failures.pop(endpoint, None)
+            self._topology.clear_repoint_failure(endpoint)
             is_marked = is_repointing(endpoint, seen.state)
             if is_marked and not lock.locked():  # it was interrupted, and is no longer needed
                 mark_repointing(self._topology, leader_term, endpoint, repointing=False)
@@ -103,21 +103,21 @@ class Repointer:
                     status = server.poll()
                     if self._topology.observe().is_stranded(endpoint, status):
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
-                self._topology.repoint_failures.pop(endpoint, None)
+                self._topology.clear_repoint_failure(endpoint)
                 del self._waits[endpoint]
             except StillStopping as error:
                 self._report_stopping(endpoint, str(error))
             except (ServerError, CommandRejected) as error:
                 self._waits[endpoint] = _Wait(leader_term, runtime.monotonic(), has_failed=True)
                 text = f"cannot repoint {endpoint}: {error}" if isinstance(error, ServerError) else str(error)
-                self._topology.repoint_failures[endpoint] = text
+                self._topology.note_repoint_failure(endpoint, text)
                 raise CommandRejected(text) from error
             finally:
                 lock.release()
         return True
 
     def _report_stopping(self, endpoint: Address, waiting: str) -> None:
-        self._topology.repoint_failures[endpoint] = f"waiting to repoint {endpoint}: {waiting}"
+        self._topology.note_repoint_failure(endpoint, f"waiting to repoint {endpoint}: {waiting}")
 
 
 def _can_leave_dead_node(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
@@ -147,13 +147,13 @@ def repoint(
             server.repoint(address, topology.deadline)
         except StillStopping:
             if (upstream := server.upstream()) is not None and upstream.receiver is not Receiver.CONNECTED:
-                topology.hung_at[upstream.address] = runtime.monotonic()
+                topology.note_hung_address(upstream.address)
             raise
         failure = await_connected(topology, server)
         if failure is None:
             logger.warning("%s had lost its connection to %s, and now replicates from %s", endpoint, home, address)
             mark_repointing(topology, leader_term, endpoint, repointing=False)
-            topology.hung_at.pop(address, None)
+            topology.clear_hung_address(address)
             return
         failures.append(f"{address}: {failure}")
     if (upstream := server.upstream()) is not None and (upstream.address != home or not upstream.running):

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
+from types import MappingProxyType
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
@@ -51,7 +52,11 @@ _REPOINT_POLL_INTERVAL: Final = 0.1
 
 
 class Topology:
-    """The managed servers. `polling` is for a single thread; everything else is thread-safe."""
+    """The managed servers. `polling` is for a single thread; everything else is thread-safe.
+
+    Only this class writes its fields. Other code tells it what has happened: the ``note_`` and ``clear_`` methods
+    change what this node remembers, and the ``record`` methods change the cluster metadata.
+    """
 
     def __init__(
         self,
@@ -63,8 +68,8 @@ class Topology:
         stale_logins: Callable[[], dict[str, str]],
         connections: Connections,
     ) -> None:
-        self.connections = connections
-        self.domains = DomainFinder(log)
+        self._connections = connections
+        self._domains = DomainFinder(log)
         self._live = live
         self._log = log
         self._cluster = cluster
@@ -76,10 +81,10 @@ class Topology:
         self._round_config: Config | None = None  # as of the start of the controller's round; None without polling
         self._named = set(live.current.source.servers)  # by this node's file, since the node started
         self._repoint_locks: dict[Address, runtime.Lock] = {}
-        self.repoint_failures: dict[Address, str] = {}  # see `Observation`
-        self.outage: Outage | None = None
+        self._repoint_failures: dict[Address, str] = {}  # see `Observation`
+        self._outage: Outage | None = None
         self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
-        self.hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
+        self._hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
         live.subscribe(self._on_reload)
 
@@ -95,6 +100,14 @@ class Topology:
     @property
     def metadata(self) -> Metadata:
         return self._log.state.metadata
+
+    @property
+    def connections(self) -> Connections:
+        return self._connections
+
+    @property
+    def domains(self) -> DomainFinder:
+        return self._domains
 
     @property
     def is_managed(self) -> bool:
@@ -138,7 +151,7 @@ class Topology:
         is_comparable = partial(self._is_comparable, leader_term)
         with self._monitor_lock:
             self._monitor = monitor = ServerMonitor(
-                self.settings(), self._log, self._may_change, is_comparable, self.connections
+                self.settings(), self._log, self._may_change, is_comparable, self._connections
             )
         try:
             yield
@@ -169,8 +182,8 @@ class Topology:
             if self._monitor is not None:
                 settings = self.settings()
                 self._monitor.update(settings)
-                for retired in self.repoint_failures.copy().keys() - settings.servers:
-                    self.repoint_failures.pop(retired, None)
+                for retired in self._repoint_failures.copy().keys() - settings.servers:
+                    self._repoint_failures.pop(retired, None)
 
     def _may_change(self, endpoint: Address, status: PolledServer) -> bool:
         return may_change(self.config, self._log.state, endpoint, status)  # `observe` would wait for the Raft thread
@@ -200,7 +213,7 @@ class Topology:
         config = self.config
         members = self._cluster.members()
         source = first_endpoint(config, state.metadata)
-        outage = self.outage
+        outage = self._outage
         return Observation(
             config=config,
             polls={
@@ -213,7 +226,7 @@ class Topology:
             nodes=node_addresses(members, self._cluster.info_of, config.raft.isolation),
             has_other_voter=any(member.role == "voter" and not member.leader for member in members),
             filtered_users=frozenset(self._filtered_users()),
-            repoint_failures=self.repoint_failures.copy(),
+            repoint_failures=self._repoint_failures.copy(),
             outage=outage if outage is not None and outage.source == source else None,
             stale_logins=self._stale_logins(),
             crashed_for=self._crashed_for(source, polls.get(source)),
@@ -225,10 +238,6 @@ class Topology:
         if crashed_at is None or poll is None or poll.at > crashed_at:
             return None
         return runtime.monotonic() - crashed_at
-
-    def note_crash(self, source: Address) -> None:
-        self._crashed_at = {source: runtime.monotonic()}
-        self.poll_now(source)
 
     def poll_now(self, endpoint: Address) -> None:
         if (monitor := self._monitor) is not None:
@@ -286,7 +295,7 @@ class Topology:
             status,
             at=started,
             log_gtids=log_gtids,
-            unused_domains=self.domains.find(status.gtids, before),
+            unused_domains=self._domains.find(status.gtids, before),
             earlier_xa=seen.poll(endpoint).earlier_xa,
         )
         return seen.with_poll(endpoint, poll if self.manages(endpoint) else LastPoll()), status
@@ -301,11 +310,51 @@ class Topology:
             seen = self.observe()
         return seen
 
+    # Remembering what the polls do not show
+
+    def note_crash(self, source: Address) -> None:
+        """Remember that the source has just crashed, and poll it at once."""
+        self._crashed_at = {source: runtime.monotonic()}
+        self.poll_now(source)
+
+    def note_outage(self, outage: Outage) -> None:
+        """Remember the latest answers of the nodes and a candidate about a source that sends nothing."""
+        self._outage = outage
+
+    def clear_outage(self) -> None:
+        """Forget those answers, because the source is back or has been replaced, or this node no longer leads."""
+        self._outage = None
+
+    def note_repoint_failure(self, endpoint: Address, reason: str) -> None:
+        """Remember why a replica that has lost its node could not be pointed at another one yet."""
+        self._repoint_failures[endpoint] = reason
+
+    def clear_repoint_failure(self, endpoint: Address) -> None:
+        """Forget why a replica could not be repointed, because it no longer needs that."""
+        self._repoint_failures.pop(endpoint, None)
+
+    def repoint_failure(self, endpoint: Address) -> str | None:
+        """Return the reason that was last noted for a replica. It may be newer than the caller's `Observation`."""
+        return self._repoint_failures.get(endpoint)
+
+    def note_hung_address(self, address: Address) -> None:
+        """Remember that a replica could not stop, because it was still connecting to this address of the cluster."""
+        self._hung_at[address] = runtime.monotonic()
+
+    def clear_hung_address(self, address: Address) -> None:
+        """Forget that an address has hung, because a replica has connected to it."""
+        self._hung_at.pop(address, None)
+
+    @property
+    def hung_at(self) -> Mapping[Address, float]:
+        """A read-only view of when each address last kept a replica from stopping, as `time.monotonic`."""
+        return MappingProxyType(self._hung_at)
+
     # Connecting
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection. Make changes over it only within `changing`."""
-        return self.connections.as_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
+        return self._connections.as_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
 
     @contextlib.contextmanager
     def changing(self, endpoint: Address) -> Iterator[None]:

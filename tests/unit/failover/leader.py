@@ -80,7 +80,8 @@ class Leader(Topology):
             Connections(),
         )
         self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None)
-        self.outage = seen.outage
+        if seen.outage is not None:
+            self.note_outage(seen.outage)
 
     def connect(self, _endpoint):
         if self.connect_error is not None:
