@@ -84,6 +84,7 @@ from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import audit, logging_setup
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.startup import raise_open_file_limit
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these
@@ -337,7 +338,7 @@ class Node:
 
     def _empty_node_advice(self) -> str:
         if self._bootstrap is not None and (step := self._bootstrap.progress):
-            return f"`kingbus init --from-archive` is running: {step}"
+            return f"{suggest('init --from-archive')} is running: {step}"
         return "" if self._existing is None else self._existing.advice()
 
     def _init_warnings(self) -> Sequence[str]:

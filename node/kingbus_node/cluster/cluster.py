@@ -44,6 +44,7 @@ from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address, listen
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -171,7 +172,7 @@ class Cluster:
         text = f"the cluster has {len(configuration.voters)} of {configuration.expected_voters} expected voters"
         if self._options.own_cluster is not None:
             return text
-        return f"{text}: run `kingbus members add`, or `kingbus init --voters 1` to start with fewer"
+        return f"{text}: run {suggest('members add')}, or {suggest('init --voters 1')} to start with fewer"
 
     @property
     def is_new(self) -> bool:

@@ -17,6 +17,7 @@ from typing import Final
 
 from kingbus_node.store.metadata import Changes, FilteredReplica, Metadata, without_member
 from kingbus_node.util.eviction import choose_eviction
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 MAX_RECORDED: Final = 500
@@ -46,18 +47,16 @@ class Doubt(StrEnum):
             return "has missed an import that bypassed the source's binlog"
         return f"may lack rows, because {_CAUSES[self]}"
 
-    def describe(self, server: object, source: object) -> str:
+    def describe(self, server: object, source: object) -> Message:
         """Return the reason and its remedy, to follow the server's name."""
         verify = suggest("replicas verify", server, "--clear-mark")
         rebuild = suggest("source rejoin", server, "--rebuild", "--from", source)
         if self is Doubt.DIFFERS:
-            return f"{self.reason}. Rebuild it with {rebuild}, or repair it and run {verify}"
+            return Message(f"{self.reason}. Rebuild it with ", rebuild, ", or repair it and run ", verify)
         if self is Doubt.IMPORT:
-            return (
-                f"{self.reason}. When the import has finished, run {rebuild}. "
-                f"If you have loaded the same dump on both servers, run {verify} instead"
-            )
-        return f"{self.reason}. To compare it with the source, run {verify}"
+            alternative = Message("If you have loaded the same dump on both servers, run ", verify, " instead")
+            return Message(f"{self.reason}. When the import has finished, run ", rebuild, ". ", alternative)
+        return Message(f"{self.reason}. To compare it with the source, run ", verify)
 
 
 _CAUSES: Final = {
@@ -81,13 +80,15 @@ class Filtered:
     user: str
     is_recorded: bool
 
-    def describe(self, remedy: str) -> str:
+    def describe(self, remedy: Text) -> Text:
         """Return a refusal, which follows the server's name. `remedy` is for one that has already missed rows."""
         if not self.is_recorded:
             return f"is set up as a filtered replica: its user {self.user} has a table filter. Give it another user"
-        return (
-            f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows. {remedy}. "
-            f"If its data was replaced since, run {suggest('replicas forget', self.replica, '--filtered')}"
+        return Message(
+            f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows. ",
+            remedy,
+            ". If its data was replaced since, run ",
+            suggest("replicas forget", self.replica, "--filtered"),
         )
 
 

@@ -36,6 +36,8 @@ from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.storage import Proposal
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import InvalidEntryError, StoreError
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 QUORUM_RETRY_SECONDS: Final = 3.0
 """Seconds to retry a membership change that would lose the quorum: a new leader may not have heard from all voters."""
@@ -234,8 +236,8 @@ class LeaderTerm:
             version = self._terms.version
         if not self.wait_committed(index, deadline):
             raise DeadlineError(
-                "the membership change was not committed in time; it may still take effect. Check with `kingbus "
-                "members list`"
+                "the membership change was not committed in time; it may still take effect",
+                advice=Message("Check with ", suggest("members list")),
             )
 
     def _await_change(self, version: int, deadline: float, refusal: ChangeRefusedError) -> None:
@@ -245,7 +247,7 @@ class LeaderTerm:
             return
         if isinstance(refusal, QuorumLossError):
             raise refusal
-        raise DeadlineError(f"the membership could not be changed in time: {refusal}") from refusal
+        raise DeadlineError("the membership could not be changed in time", cause=refusal) from refusal
 
 
 TermListener = Callable[[LeaderTerm | None], None]

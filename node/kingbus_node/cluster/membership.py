@@ -12,6 +12,8 @@ from kingbus_node.cluster.transport.transport import Transport
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 PROBE_SECONDS = 5.0
 """Seconds that a prospective member has to respond."""
@@ -105,7 +107,8 @@ class Membership:
         chosen_name = self._table.name_of(self._loop.call(lambda raft: raft.transfer(address, time.monotonic())))
         if not terms.wait(is_settled, deadline):
             raise DeadlineError(
-                f"leadership transfer to {chosen_name} timed out; it may still complete. Check with `kingbus status`"
+                f"leadership transfer to {chosen_name} timed out; it may still complete",
+                advice=Message("Check with ", suggest("status")),
             )
         leader = self._table.leader
         if not leader_term.ended or leader is None:

@@ -66,7 +66,7 @@ def call(
         refusal = UnsupportedRequestError if older_nodes.refuses_stream_kind(str(error)) else RpcError
         raise refusal(f"{member.name} refused the request: {error}") from error
     except (OSError, RaftError) as error:
-        raise RpcError(f"cannot reach {member.name}: {error}") from error
+        raise RpcError(f"cannot reach {member.name}", cause=error) from error
     if not line.endswith(b"\n"):
         raise NoResponseError(f"the response from {member.name} is truncated after {len(line)} bytes")
     try:

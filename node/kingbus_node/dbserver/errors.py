@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-from kingbus_node.util.problems import ProblemError
+from kingbus_node.util.problems import AnyCause, ProblemError, Text
 
 ER_VIEW_INVALID: Final = 1356
 UNUSABLE_VIEW: Final = (ER_VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
@@ -37,8 +37,8 @@ class ServerError(ProblemError):
 class Disconnected(ServerError):
     """A lost connection or an unreachable server. Retry soon. `code`: the error with which a login ended, if any."""
 
-    def __init__(self, message: str = "", *, code: int | None = None) -> None:
-        super().__init__(message)
+    def __init__(self, summary: Text = "", *, code: int | None = None, cause: AnyCause = "", advice: Text = "") -> None:
+        super().__init__(summary, cause=cause, advice=advice)
         self.code = code
 
 
@@ -61,16 +61,25 @@ class StreamError(ServerError):
 
 class Refused(ServerError):
     """A refusal by the source (with its error `code`) or by Kingbus, which lasts until an administrator acts.
-    `missing`: the GTIDs at issue, if known: purged on the source, or in the log but not on the source.
+
+    :param missing: the GTIDs at issue, if known: purged on the source, or in the log but not on the source
+    :param known_cause: is given if code treats this refusal differently from the others
     """
 
     def __init__(
-        self, message: str, *, code: int | None = None, missing: str | None = None, cause: Cause | None = None
+        self,
+        summary: Text,
+        *,
+        code: int | None = None,
+        missing: str | None = None,
+        known_cause: Cause | None = None,
+        cause: AnyCause = "",
+        advice: Text = "",
     ) -> None:
-        super().__init__(message)
+        super().__init__(summary, cause=cause, advice=advice)
         self.code = code
         self.missing = missing
-        self.cause = cause
+        self.known_cause = known_cause
 
 
 class LoginRefused(Refused):

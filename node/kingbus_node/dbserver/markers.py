@@ -13,7 +13,8 @@ from typing import Final
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import Suggestion, suggest
 
 PROVISION_LOCK: Final = "kingbus_provision"
 """The named lock that a command holds while it changes a server with the DBA's account."""
@@ -42,10 +43,12 @@ class Mark(StrEnum):
         """A phrase that follows the server's address."""
         return "differs from the source" if self is Mark.DIFFERS else "has not been compared with the source yet"
 
-    def remedy(self, server: object) -> str:
+    def remedy(self, server: object) -> Message:
+        """Return the advice for getting rid of this mark."""
+        verify = suggest("replicas verify", server, "--clear-mark")
         if self is Mark.DIFFERS:
-            return f"Rebuild it, or repair it and run {suggest('replicas verify', server, '--clear-mark')}"
-        return f"Run {suggest('replicas verify', server, '--clear-mark')}"
+            return Message("Rebuild it, or repair it and run ", verify)
+        return Message("Run ", verify)
 
 
 def has_unfinished_work(server: Queries) -> bool:
@@ -75,9 +78,9 @@ def has_placeholder(server: Queries) -> bool:
     )
 
 
-def replace_command(server: object) -> str:
+def replace_command(server: object) -> Suggestion:
     """Name the one command that makes a candidate of a server that has lost its disk, whatever it has got since."""
-    return str(suggest("candidates add", server, "--replace"))
+    return suggest("candidates add", server, "--replace")
 
 
 def read_marks(server: Queries) -> tuple[Mark, ...]:

@@ -70,6 +70,8 @@ from kingbus_node.store.metadata import Changes, Metadata, Promotion, ReadRoute
 from kingbus_node.util import audit, runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -157,8 +159,7 @@ class FailoverController:
             former = seen.source
             warning = seen.possible_loss()
             if warning is not None and not accept_loss:
-                text = f"{warning}. To promote {target} anyway, use --accept-loss"
-                raise CommandRejected(text)
+                raise CommandRejected(warning, advice=f"To promote {target} anyway, use --accept-loss")
             promotion = Promotion(0, str(target), str(former), accept_loss)
             promotion = replace(promotion, number=self._request_promotion(leader_term, promotion, audit.requester()))
         progress = self._progress(promotion.number)
@@ -172,8 +173,9 @@ class FailoverController:
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
                 raise OutcomeUnknownError(error.leader) from error
             raise CommandRejected(
-                f"the promotion is still running (current step: {progress.activity}): see `kingbus source primary`",
+                f"the promotion is still running (current step: {progress.activity})",
                 Rejection.TIMED_OUT,
+                advice=Message("see ", suggest("source primary")),
             )
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
@@ -228,7 +230,7 @@ class FailoverController:
         steps = planned_steps(self.topology, target, former, seen.reader.lag_seconds)
         notes = [
             seen.possible_loss(),
-            seen.why_doubted(target, seen.status(target)) and describe_accepted_doubt(target),
+            describe_accepted_doubt(target) if seen.why_doubted(target, seen.status(target)) else None,
         ]
         if seen.status(former) is not None:
             with contextlib.suppress(ServerError), self.topology.connect(former) as server:
@@ -244,7 +246,7 @@ class FailoverController:
         promotions = self.topology.metadata.promotion_count
         if undo:
             is_open = self._drainer.undo(leader_term, endpoint)
-            notes = [] if is_open else [f"{endpoint} is still fenced: `kingbus status` says why"]
+            notes = [] if is_open else [f"{endpoint} is still fenced: {suggest('status')} says why"]
             return DrainResult(str(endpoint), "undone", str(self.topology.source()), warnings=notes)
         self._drain_requesters[str(endpoint)] = audit.requester()
         try:
@@ -276,7 +278,7 @@ class FailoverController:
         if endpoint == self.topology.source():
             raise CommandRejected(f"{endpoint} is the source, so it cannot become a replica")
         if (status := self.topology.observe().status(endpoint)) is not None and status.is_drained:
-            raise CommandRejected(f"{endpoint} {describe_drained(endpoint)}")
+            raise CommandRejected(Message(f"{endpoint} ", describe_drained(endpoint)))
 
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
@@ -290,7 +292,7 @@ class FailoverController:
                     rejoin_server(self.topology, leader_term, endpoint, server, provisioning=provisioning)
                     identity = read_identity(server.queries).key
             except DeadlineMissedError as error:
-                raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
+                raise CommandRejected(Message(error), Rejection.UNAVAILABLE, advice="try again") from error
             self.topology.record(
                 leader_term, lambda old: after_rejoin(old, endpoint, identity, is_rebuilt=provisioning)
             )
@@ -433,8 +435,8 @@ class FailoverController:
         with self._changed:
             for number, earlier in self._progress_by_id.items():
                 if number < promotion.number and not earlier.done:
-                    text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.error = CommandRejected(text)
+                    advice = Message("see ", suggest("source primary"))
+                    earlier.error = CommandRejected("a later promotion request has superseded this one", advice=advice)
                     earlier.done = True
             self._changed.notify_all()
         progress = self._progress(promotion.number)

@@ -14,6 +14,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
@@ -28,7 +29,7 @@ class SourceAction(Enum):
 class SourceDecision:
     action: SourceAction | None = None
     takes_writes: bool = False  # it is writable, and applications belong there
-    problem: str = ""  # for the administrator
+    problem: Text = ""  # for the administrator
 
 
 def decide_source(seen: Observation) -> SourceDecision:
@@ -40,13 +41,14 @@ def decide_source(seen: Observation) -> SourceDecision:
         return SourceDecision()
     if metadata.writable is False and metadata.settings.stopped:
         text = f"applications are not routed to {source} while replication from it is stopped"
-        return SourceDecision(problem=f"{text}. If it is still the source, run `kingbus source start`")
+        return SourceDecision(problem=Message(f"{text}. If it is still the source, run ", suggest("source start")))
     withdraw = SourceAction.WITHDRAW_ROUTE if is_primary(seen.config, metadata, str(source)) else None
     if text := seen.why_not_source():
+        promote = suggest("source promote")
         if is_foreign(seen.state, status) or not seen.poll(source).lost_gtids:  # the reader may yet accept the latter
-            return SourceDecision(withdraw, problem=f"{text}. If the source is lost, run `kingbus source promote`")
+            return SourceDecision(withdraw, problem=Message(f"{text}. If the source is lost, run ", promote))
         action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
-        return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
+        return SourceDecision(action, problem=Message(f"{text}. It is fenced: run ", promote))
     if seen.why_source_doubted():  # new writes would build on the missing rows, and break the replicas that have them
         action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
         return SourceDecision(action, problem=describe_doubted_source(seen))
@@ -67,22 +69,24 @@ def decide_source(seen: Observation) -> SourceDecision:
     return SourceDecision(SourceAction.MAKE_WRITABLE)
 
 
-def describe_doubted_source(seen: Observation) -> str:
+def describe_doubted_source(seen: Observation) -> Message:
     """Return the problem of a source that may have lost rows, with its remedy."""
     problem = f"{seen.why_source_doubted()}. It stays fenced"
-    promote = "run `kingbus source promote` to replace it without loss"
+    promote = Message("run ", suggest("source promote"), " to replace it without loss")
     if seen.promotable():
-        return f"{problem}: {promote}"
+        return Message(f"{problem}: ", promote)
     keep = suggest("source promote", seen.source, "--accept-loss")
     others = [at for at in seen.polls if at != seen.source and not seen.is_reads_only(at)]
     if not all(seen.why_doubted(at, seen.poll(at).status) for at in others):
-        return f"{problem}: {promote}, once a candidate is ready. If none can be repaired, keep the source with {keep}"
+        last_resort = Message("If none can be repaired, keep the source with ", keep)
+        return Message(f"{problem}: ", promote, ", once a candidate is ready. ", last_resort)
     problem += ", and no candidate is known to have all rows"
     if (candidate := seen.best_of(_only_doubted(seen))) is None:
-        return f"{problem}. To keep the source with the rows that it has, run {keep}"
+        return Message(f"{problem}. To keep the source with the rows that it has, run ", keep)
     verify = suggest("replicas verify", candidate)
     replace = suggest("source promote", candidate, "--accept-loss")
-    return f"{problem}. {verify} shows how the two differ. Keep the source with {keep}, or replace it with {replace}"
+    choice = Message("Keep the source with ", keep, ", or replace it with ", replace)
+    return Message(f"{problem}. ", verify, " shows how the two differ. ", choice)
 
 
 def skipping_replicas(seen: Observation) -> list[str]:
@@ -132,41 +136,45 @@ def requested_target(seen: Observation, target: Address | None, *, accept_loss: 
         raise CommandRejected(f"cannot replace {seen.source}: {poll.error}")
     # A failover waits for a candidate that is being repointed.
     passing = {Reason.REPOINTING} if seen.poll(seen.source).failed else set()
-    obstacles = {Address.parse(c.server): [r for r in c.reasons if r not in passing] for c in seen.candidates()}
+    obstacles = {
+        endpoint: [reason for reason in reasons if reason not in passing]
+        for endpoint, reasons in seen.obstacles().items()
+    }
     doubted = _only_doubted(seen)
     accepted = doubted if accept_loss else []
     if target is not None:
         if (reasons := obstacles.get(target)) and target not in accepted:
-            advice = ". To promote it anyway, use --accept-loss" if target in doubted else ""
-            raise CommandRejected(f"{target} {'; '.join(reasons)}{advice}")
+            advice = "To promote it anyway, use --accept-loss" if target in doubted else ""
+            raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)), advice=advice)
         return target
     choices = seen.promotable() or [endpoint for endpoint, reasons in obstacles.items() if not reasons] or accepted
     if not choices:
-        summary = "; ".join(f"{at} {reasons[0]}" for at, reasons in obstacles.items()) or "there are no candidates"
-        raise CommandRejected(f"no candidate can be promoted: {summary}{accept_doubt_advice(seen)}")
+        first_reasons = [Message(f"{endpoint} ", reasons[0]) for endpoint, reasons in obstacles.items()]
+        cause = Message.join("; ", first_reasons) or "there are no candidates"
+        raise CommandRejected("no candidate can be promoted", cause=cause, advice=accept_doubt_advice(seen))
     return min(choices, key=seen.preference)
 
 
 def _only_doubted(seen: Observation) -> list[Address]:
     """Return the candidates whose only obstacle is that they may lack rows."""
     doubted = []
-    for candidate in seen.candidates():
-        endpoint = Address.parse(candidate.server)
+    for endpoint, reasons in seen.obstacles().items():
         if (status := seen.status(endpoint)) is not None and (doubt := seen.why_doubted(endpoint, status)):
             harmless = {doubt}
             # The nodes refuse a replica that has missed an import. That is no obstacle if it has the whole log.
             if status.upstream is not None and not status.upstream.lasting_problem and not seen.missing_count(endpoint):
                 harmless.add(status.upstream.problem)
-            if harmless.issuperset(candidate.reasons):
+            if harmless.issuperset(reasons):
                 doubted.append(endpoint)
     return doubted
 
 
-def accept_doubt_advice(seen: Observation) -> str:
-    """Return the sentence to append if the source has failed, and --accept-loss would find a candidate. Else ''."""
+def accept_doubt_advice(seen: Observation) -> Text:
+    """Return the advice for a source that has failed while --accept-loss would find a candidate, or else ''."""
     if seen.why_source_doubted() and not seen.promotable():
-        return ". `kingbus source primary` says how to make writes return"
+        return Message(suggest("source primary"), " says how to make writes return")
     has_failed = seen.poll(seen.source).is_overdue or seen.is_stalled or seen.why_not_source()
     if not has_failed or seen.promotable() or not _only_doubted(seen):
         return ""
-    return ". If the source is lost, `kingbus source promote --accept-loss` promotes a candidate that may lack rows"
+    promote = suggest("source promote --accept-loss")
+    return Message("If the source is lost, ", promote, " promotes a candidate that may lack rows")

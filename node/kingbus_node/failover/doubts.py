@@ -27,6 +27,8 @@ from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -102,8 +104,8 @@ class DoubtRecorder:
             raise CommandRejected(f"the comparison says nothing about the candidate: {text}")
         if equal and clears_mark and self._signs_at.get(identity, -math.inf) > started:
             raise CommandRejected(
-                "it could still skip rows during the comparison, for example because of a replication filter. Remove "
-                "the cause that `kingbus source primary` names, and compare it again"
+                "it could still skip rows during the comparison, for example because of a replication filter",
+                advice=Message("Remove the cause that ", suggest("source primary"), " names, and compare it again"),
             )
 
         def change(old: Metadata) -> Changes:

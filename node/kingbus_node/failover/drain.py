@@ -32,6 +32,7 @@ from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
@@ -112,9 +113,9 @@ class Drainer:
 
         if not self._await(leader_term, endpoint, is_done, _COMMAND_TIMEOUT):
             raise CommandRejected(
-                f"{endpoint} is not fenced yet, so applications may still be using it. Before you stop it, see "
-                "`kingbus source primary`",
+                f"{endpoint} is not fenced yet, so applications may still be using it",
                 Rejection.TIMED_OUT,
+                advice=Message("Before you stop it, see ", suggest("source primary")),
             )
 
     def undo(self, leader_term: LeaderTerm, endpoint: Address) -> bool:
@@ -133,7 +134,7 @@ class Drainer:
                     self._prepare_applier(endpoint, server, drained=drained)
                 server.set_drained(self._topology.deadline(), drained=drained)
         except ServerError as error:
-            raise CommandRejected(f"the leader cannot change {endpoint}: {error}", Rejection.UNAVAILABLE) from error
+            raise CommandRejected(f"the leader cannot change {endpoint}", Rejection.UNAVAILABLE, cause=error) from error
 
     def _prepare_applier(self, endpoint: Address, server: ManagedServer, *, drained: bool) -> None:
         """Get a replica's applier ready for a restart, or undo that. Raises CommandRejected."""

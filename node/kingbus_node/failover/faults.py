@@ -20,6 +20,8 @@ from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.store.metadata import Changes, Metadata, Probation
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 MAX_FUTILE_FAILOVERS: Final = 2
 _PROBATION: Final = 60  # seconds
@@ -202,16 +204,18 @@ def automatic_target(seen: Observation) -> Address | None:
         return None
     unconfirmed = f"{fault.text}, but no other node confirms that: not failing over"
     if (obstacle := failover_obstacle(seen)) is not None:
-        promote = "run `kingbus source promote`"
-        anyway = "to fail over anyway, run `kingbus source promote --accept-loss`"
+        anyway = Message("to fail over anyway, run ", suggest("source promote --accept-loss"))
+        remove_cause = Message("remove the cause, or run ", suggest("source promote"))
         refusals = {
-            Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
-            Obstacle.SINGLE_NODE: unconfirmed,
-            Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: {anyway}",
-            Obstacle.NO_CANDIDATE: f"{fault.text}, and no candidate can be promoted{accept_doubt_advice(seen)}",
-            Obstacle.FUTILE: f"{fault.text}, and the last failovers did not help: remove the cause, or {promote}",
+            Obstacle.NO_GTIDS: CommandRejected(str(why_no_failover(seen.state))),
+            Obstacle.SINGLE_NODE: CommandRejected(unconfirmed),
+            Obstacle.UNPROTECTED: CommandRejected(f"{fault.text}, and was not protected", advice=anyway),
+            Obstacle.NO_CANDIDATE: CommandRejected(
+                f"{fault.text}, and no candidate can be promoted", advice=accept_doubt_advice(seen)
+            ),
+            Obstacle.FUTILE: CommandRejected(f"{fault.text}, and the last failovers did not help", advice=remove_cause),
         }
-        raise CommandRejected(refusals[obstacle])
+        raise refusals[obstacle]
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
         needs_probe = fault.kind is Kind.DOWN and not fault.is_crash and candidates_can_probe(seen)
         if (outage := seen.outage) is None or (needs_probe and outage.candidate_reaches is None):

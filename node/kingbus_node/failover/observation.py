@@ -32,6 +32,7 @@ from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
@@ -187,13 +188,15 @@ class Observation:
         """Return whether this server was once the source. Another server at the same address does not count."""
         return (identity, str(endpoint)) in self.metadata.known_sources.values()
 
-    def why_filtered(self, endpoint: Address, status: PolledServer) -> str | None:
+    def why_filtered(self, endpoint: Address, status: PolledServer) -> Text | None:
         """Return the refusal for a server that is a filtered replica, or None."""
         upstream = status.upstream
         own_id = self.config.serve.server_id
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
-        return None if found is None else found.describe(f"Run {suggest('source rejoin', endpoint, '--rebuild')}")
+        return (
+            None if found is None else found.describe(Message("Run ", suggest("source rejoin", endpoint, "--rebuild")))
+        )
 
     def sign_of_drift(self, endpoint: Address, status: PolledServer) -> Doubt | None:
         """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""
@@ -239,7 +242,7 @@ class Observation:
             unlogged = unlogged | source.purged
         return unlogged.beyond(self.state.executed)
 
-    def why_doubted(self, endpoint: Address, status: PolledServer | None) -> str | None:
+    def why_doubted(self, endpoint: Address, status: PolledServer | None) -> Text | None:
         """Return why a candidate may lack rows, with the remedy, or None. Only --accept-loss promotes such a server."""
         if status is None:
             return None
@@ -328,8 +331,18 @@ class Observation:
 
     def _candidate(self, endpoint: Address, poll: LastPoll) -> Candidate:
         access_mode = None if poll.current is None else poll.current.access.mode.value
+        reasons = [str(reason) for reason in self._why_not_promotable(endpoint, poll)]
+        return Candidate(str(endpoint), not reasons, reasons, access_mode)
+
+    def obstacles(self) -> dict[Address, list[Text]]:
+        """Return the reasons why each candidate cannot be promoted. Those of `candidates` are the same, as text."""
+        return {at: self._why_not_promotable(at, poll) for at, poll in self.polls.items() if at != self.source}
+
+    def _why_not_promotable(self, endpoint: Address, poll: LastPoll) -> list[Text]:
+        """Return a candidate's obstacles, beginning with the one to remove first."""
         if self.is_reads_only(endpoint):
-            return Candidate(str(endpoint), False, [Reason.READS_ONLY], access_mode)
+            return [Reason.READS_ONLY]
+        reasons: list[Text]
         if poll.current is not None and poll.outdated:
             reasons = ["has not been polled since it was last changed: try again"]
         else:
@@ -344,7 +357,7 @@ class Observation:
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
             if status.identity.key in (*others, source_identity(self.state)):
                 reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-        return Candidate(str(endpoint), not reasons, reasons, access_mode)
+        return reasons
 
     def promotable(self) -> list[Address]:
         """Return the candidates that can be promoted, in the configured order."""

@@ -73,7 +73,9 @@ class Outlook:
 def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     """Return whether a source that is polled is protected. `errors`: those of the last round of reconciling."""
     if seen.metadata.awaits_source:
-        text = "there is no source until `kingbus source start` or a source switch names one: see `kingbus status`"
+        text = (
+            f"there is no source until {suggest('source start')} or a source switch names one: see {suggest('status')}"
+        )
         return Protection("unprotected", [text])
     if not seen.polls:
         return Protection("unprotected", [Reason.NOT_POLLED_YET])
@@ -82,7 +84,7 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
     if seen.why_source_doubted():
-        reasons = [describe_doubted_source(seen), *_without_semi_sync_risks(seen, reasons)]
+        reasons = [str(describe_doubted_source(seen)), *_without_semi_sync_risks(seen, reasons)]
     if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
         reasons.append(text)
     if len(stale := login_problems(seen)) == len(seen.promotable()):
@@ -115,7 +117,7 @@ def _reader_problems(seen: Observation) -> Iterator[str]:
         yield Reason.DISK_STUCK
     stopped = seen.metadata.settings.stopped
     if (stopped or seen.reader.error is not None) and seen.status(seen.source) is not None:
-        advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
+        advice = f"run {suggest('source start')}" if stopped else f"{suggest('source show')} says why"
         yield f"the cluster does not read from {seen.source}, so it cannot acknowledge commits: {advice}"
 
 
@@ -213,7 +215,7 @@ def _has_few_workers(seen: Observation, endpoint: Address) -> bool:
 
 
 def _read_obstacle(seen: Observation, endpoint: Address) -> str:
-    return (why_no_reads(seen, endpoint) or "") if seen.is_managed and endpoint != seen.source else ""
+    return str(why_no_reads(seen, endpoint) or "") if seen.is_managed and endpoint != seen.source else ""
 
 
 def _is_unfinished(poll: LastPoll) -> bool:
@@ -285,13 +287,13 @@ def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacl
         return ServerHealth(name, role, "up", obstacle=obstacle)
     is_comparable = status.dialect.flavor is state.flavor
     if is_comparable and (stranger := why_stranger(endpoint, status, state)):
-        return ServerHealth(name, role, "detached", obstacle=stranger)
+        return ServerHealth(name, role, "detached", obstacle=str(stranger))
     errant = seen.errant_gtids(status) if is_comparable else ""
     if status.upstream is not None:
         return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle, behind=poll.is_behind)
     refusal = why_not_replica(endpoint, status, state) if is_comparable else None
     refusal = seen.why_filtered(endpoint, status) or refusal
-    return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
+    return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=str(refusal or ""))
 
 
 def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None:
@@ -339,7 +341,7 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
 
 def _describe_obstacle(seen: Observation) -> tuple[str, str]:
     """Return why there will be no automatic failover, and what to do instead. Either may be empty."""
-    promote = "`kingbus source promote`"
+    promote = suggest("source promote")
     first = rewind_first(server_health(seen))
     match failover_obstacle(seen):
         case None:
@@ -349,7 +351,7 @@ def _describe_obstacle(seen: Observation) -> tuple[str, str]:
         case Obstacle.SINGLE_NODE:
             return "a single node cannot tell a failed source from a failed network", f"Run {first}{promote}"
         case Obstacle.UNPROTECTED:
-            advice = f"To fail over anyway, run {first}`kingbus source promote --accept-loss`"
+            advice = f"To fail over anyway, run {first}{suggest('source promote --accept-loss')}"
             return "the source was not protected", advice
         case Obstacle.NO_CANDIDATE:
             return "no candidate can be promoted", ""

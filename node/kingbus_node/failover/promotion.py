@@ -33,6 +33,7 @@ from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, 
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling, wait_until
 
@@ -149,9 +150,9 @@ class PromotionRunner:
                 status = server.poll()
                 seen = self._topology.observe()
                 if filtered := seen.why_filtered(target, status):
-                    raise CommandRejected(f"{target} {filtered}")
+                    raise CommandRejected(Message(f"{target} ", filtered))
                 if status.is_drained:
-                    raise CommandRejected(f"{target} {describe_drained(target)}")
+                    raise CommandRejected(Message(f"{target} ", describe_drained(target)))
                 if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
                     server.disable_semi_sync(self._topology.deadline())
                     if not is_repointing(target, seen.state):  # otherwise its node may hang
@@ -248,8 +249,8 @@ class PromotionRunner:
         started = runtime.monotonic()
         if log_gtids is None:
             raise CommandRejected(
-                "the cluster has no transactions yet, so it cannot tell whether the candidate has caught up. See "
-                "`kingbus source show`"
+                "the cluster has no transactions yet, so it cannot tell whether the candidate has caught up",
+                advice=Message("See ", suggest("source show")),
             )
         applier = BlockedApplier(target, server, progress.warnings)
         while not server.await_applied(log_gtids, 1):
@@ -272,13 +273,14 @@ class PromotionRunner:
                     raise _not_ready(target, waiting)
                 missing = unapplied_gtids(status, log_gtids)
                 text = f"{request.to} is too far behind for a switchover: it lacks {missing}"
-                raise CommandRejected(f"{text}. Let it catch up and try again")
+                raise CommandRejected(text, advice="Let it catch up and try again")
 
     def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:
         leader_term.check()
         if self._topology.metadata.promotion != request:
             raise CommandRejected(
-                "a later promotion request has superseded this one: see `kingbus source primary` for its result"
+                "a later promotion request has superseded this one",
+                advice=Message("see ", suggest("source primary"), " for its result"),
             )
         target = Address.parse(request.to)
         if not self._topology.manages(target) or target in self._topology.config.source.failover.read_replicas:
@@ -365,7 +367,7 @@ class PromotionRunner:
             return True
         if not seen.is_protected and not request.accept_loss:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
-            raise CommandRejected(f"{text}. To promote without them, use --accept-loss")
+            raise CommandRejected(text, advice="To promote without them, use --accept-loss")
         old.fence(self._topology.deadline())
         return False
 
@@ -385,7 +387,7 @@ class PromotionRunner:
         lost = why_not_replica(target, status, seen.state)
         filtered = seen.why_filtered(target, status)
         marked = why_marked(target, status)
-        reasons = [
+        reasons: list[Text] = [
             *status.blockers,
             *status.other_readers,
             *filter(None, [marked, filtered, status.backup, lost, errant and describe_errant(target, errant)]),
@@ -398,7 +400,7 @@ class PromotionRunner:
         if status.is_drained:
             reasons = [describe_drained(target)]
         if reasons:
-            raise CommandRejected(f"{target} {'; '.join(reasons)}")
+            raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)))
         is_own_address = not is_repointing(target, seen.state)  # rather than one on trial
         if status.upstream is not None and seen.is_this_cluster(status.upstream) and is_own_address:
             self._topology.record_upstreams(leader_term, {target: status.upstream})
@@ -451,7 +453,7 @@ class PromotionRunner:
         """Run the steps that follow the switch. `server` is a connection to `target`."""
         seen, status = self._topology.observe_again(leader_term, target, server)
         if text := seen.why_not_source() or seen.why_source_doubted():  # it has lost data since it was named
-            raise CommandRejected(f"{text}. To replace it, run `kingbus source promote`")
+            raise CommandRejected(text, advice=Message("To replace it, run ", suggest("source promote")))
         with progress.step(Stage.RESET, target):
             if status.upstream is not None:
                 server.reset_replication(self._topology.deadline())
@@ -550,7 +552,7 @@ class PromotionRunner:
 
 
 def _not_ready(target: Address, waiting: str) -> CommandRejected:
-    return CommandRejected(f"{target} is not ready for a switchover: {waiting}. Then try again")
+    return CommandRejected(f"{target} is not ready for a switchover", cause=waiting, advice="Then try again")
 
 
 def describe_accepted_doubt(target: Address) -> str:

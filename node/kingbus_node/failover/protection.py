@@ -26,6 +26,7 @@ from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 WRITABLE: Final = "is writable, but is not the source: run SET GLOBAL read_only = ON there"
@@ -65,7 +66,7 @@ def why_no_failover(state: LogState) -> str | None:
     return "failover needs GTIDs, and the source's last transaction has none. Commit any transaction on the source"
 
 
-def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, server_id: int) -> Iterator[str]:
+def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, server_id: int) -> Iterator[Text]:
     """Yield why a server cannot be promoted. Lag is no reason: a promotion waits for the candidate to apply the log.
     `server_id` is the cluster's, as replicas see it.
     """
@@ -90,9 +91,10 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
     if str(endpoint) in state.metadata.skipped:
-        yield (
+        yield Message(
             "has run with the source's server_id, and so has skipped the source's transactions: give it another "
-            f"server_id, and run {suggest('source rejoin', endpoint, '--rebuild')}"
+            "server_id, and run ",
+            suggest("source rejoin", endpoint, "--rebuild"),
         )
     if lost := why_not_replica(endpoint, status, state):
         yield lost
@@ -130,7 +132,7 @@ def describe_refill(server: object) -> str:
     return f"If it has lost its data, run {replace_command(server)}"
 
 
-def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> str | None:
+def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> Message | None:
     """Return the problem of a server that is no replica, and has never had the cluster's data, or None."""
     gtids = status.gtids
     if status.upstream is not None or status.unfinished or not state.executed:
@@ -140,45 +142,50 @@ def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> st
         return None
     if was_source and status.dialect.has_server_uuid:  # a MariaDB keeps its identity when it loses its disk
         return None
-    return f"has none of this cluster's transactions. To make it a copy of the source, run {replace_command(endpoint)}"
+    return Message(
+        "has none of this cluster's transactions. To make it a copy of the source, run ", replace_command(endpoint)
+    )
 
 
-def describe_errant(endpoint: Address, errant: str) -> str:
-    return f"has errant transactions: {errant}. To undo them, run {suggest('source rejoin', endpoint, '--rewind')}"
+def describe_errant(endpoint: Address, errant: str) -> Message:
+    rewind = suggest("source rejoin", endpoint, "--rewind")
+    return Message(f"has errant transactions: {errant}. To undo them, run ", rewind)
 
 
-def why_marked(endpoint: Address, status: PolledServer) -> str | None:
+def why_marked(endpoint: Address, status: PolledServer) -> Message | None:
     """Return why a server's data must not become the source's, or None. Such a server may still be a replica."""
     if not status.marks:
         return None
-    return f"{status.marks[0].reason}. {status.marks[0].remedy(endpoint)}"
+    return Message(f"{status.marks[0].reason}. ", status.marks[0].remedy(endpoint))
 
 
-def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) -> str | None:
+def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) -> Text | None:
     """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
     if status.unfinished:
         return UNFINISHED
     if may_be_empty(status, state):
-        return (
+        return Message(
             "may lack the source's data: it is not a replica, and neither it nor the source has GTIDs to compare "
-            f"yet. If it is empty, fill it with {suggest('replicas add', endpoint)}"
+            "yet. If it is empty, fill it with ",
+            suggest("replicas add", endpoint),
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"
     if former != status.identity.key and former == source_identity(state):
-        return (
-            f"{skips} the source, and would silently skip its transactions. Give it another server_id, and run "
-            f"{suggest('source rejoin', endpoint, '--rebuild')}"
+        return Message(
+            f"{skips} the source, and would silently skip its transactions. Give it another server_id, and run ",
+            suggest("source rejoin", endpoint, "--rebuild"),
         )
     if former != status.identity.key and _lacks_writes_of(former, status, state):
-        return (
-            f"{skips} a former source ({former}), and would silently skip that server's transactions. Run "
-            f"{suggest('source rejoin', endpoint, '--rebuild')}"
+        return Message(
+            f"{skips} a former source ({former}), and would silently skip that server's transactions. Run ",
+            suggest("source rejoin", endpoint, "--rebuild"),
         )
     if lost := compare(status.gtids, state).lost_own_writes(status.identity):
-        return (
-            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost.to_json()}. "
-            f"Run {suggest('source rejoin', endpoint, '--rewind')}, or else --rebuild"
+        return Message(
+            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost.to_json()}. Run ",
+            suggest("source rejoin", endpoint, "--rewind"),
+            ", or else --rebuild",
         )
     return None
 
@@ -214,16 +221,18 @@ def why_starts_unfenced(endpoint: Address, status: PolledServer, state: LogState
     )
 
 
-def _replication_problems(endpoint: Address, status: PolledServer, state: LogState, server_id: int) -> Iterator[str]:
+def _replication_problems(endpoint: Address, status: PolledServer, state: LogState, server_id: int) -> Iterator[Text]:
     upstream = status.upstream
     if upstream is None:
-        command = "source rejoin" if status.gtids.executed or status.gtids.applied else "candidates add"
-        yield f"does not replicate from this cluster: make it a replica with {suggest(command, endpoint)}"
+        has_gtids = status.gtids.executed or status.gtids.applied
+        command = suggest("source rejoin", endpoint) if has_gtids else suggest("candidates add", endpoint)
+        yield Message("does not replicate from this cluster: make it a replica with ", command)
         return
     if not is_this_cluster(upstream, state, server_id):
-        yield (
+        yield Message(
             f"replicates from {upstream.host}:{upstream.port}, which is not this cluster: point it at the cluster "
-            f"with {suggest('source rejoin', endpoint)}"
+            "with ",
+            suggest("source rejoin", endpoint),
         )
     if upstream.applier_error:
         yield _describe_applier_error(endpoint, status, upstream, state)
@@ -235,22 +244,24 @@ def _replication_problems(endpoint: Address, status: PolledServer, state: LogSta
         yield upstream.problem
 
 
-def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: Upstream, state: LogState) -> str:
+def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: Upstream, state: LogState) -> Message:
     """Return the problem of a replica whose applier has stopped with an error, and a remedy that skips nothing."""
     source = state.metadata.known_sources.get(str(state.metadata.source.server_id))
     donor = () if source is None else ("--from", source.address)  # there may be no backup
     rebuild = suggest("source rejoin", endpoint, "--rebuild", *donor)
     if compare(status.gtids, state).errant():
-        remedy = f"Undo its errant transactions with {suggest('source rejoin', endpoint, '--rewind')}"
+        remedy = Message("Undo its errant transactions with ", suggest("source rejoin", endpoint, "--rewind"))
     elif upstream.applier_error == _ER_GTID_STRICT_OUT_OF_ORDER:  # it crashed between DDL and storing its position
-        remedy = f"To continue after its last transaction, run {suggest('source rejoin', endpoint)}"
+        remedy = Message("To continue after its last transaction, run ", suggest("source rejoin", endpoint))
     elif upstream.may_lack_temporary_table:
-        remedy = f"It lacks a table of the source. {END_TEMPORARY_TABLES}. Then run {rebuild}"
+        remedy = Message(f"It lacks a table of the source. {END_TEMPORARY_TABLES}. Then run ", rebuild)
     elif upstream.has_data_error:
-        remedy = f"It differs from the source: run {rebuild}"
+        remedy = Message("It differs from the source: run ", rebuild)
     else:
-        remedy = f"Remove the cause and run START REPLICA there, or else run {rebuild}"
-    return f"has stopped replicating at error {upstream.applier_error}. {remedy}. The error is: {upstream.problem}"
+        remedy = Message("Remove the cause and run START REPLICA there, or else run ", rebuild)
+    return Message(
+        f"has stopped replicating at error {upstream.applier_error}. ", remedy, f". The error is: {upstream.problem}"
+    )
 
 
 def is_repointing(endpoint: Address, state: LogState) -> bool:
@@ -293,7 +304,7 @@ def unprotected_reasons(
     yield from source_problems(source, polls.get(source, LastPoll()), state)
     candidates = [one for one in candidates if Reason.READS_ONLY not in one.reasons]
     if not candidates:
-        yield "no candidate can be promoted: add one with `kingbus candidates add`"
+        yield f"no candidate can be promoted: add one with {suggest('candidates add')}"
     elif not any(c.able for c in candidates):
         reasons = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates)
         yield f"no candidate can be promoted: {reasons}"

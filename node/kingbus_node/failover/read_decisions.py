@@ -18,6 +18,7 @@ from kingbus_node.failover.protection import UNFINISHED, is_repointing, why_mark
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.metadata import ReadServer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 _SILENT_AFTER: Final = 5.0
 """Seconds after its last good poll at which a server whose next poll hangs leaves the route."""
@@ -48,7 +49,7 @@ def briefly_polled(seen: Observation) -> list[Address]:
     return [at for at in seen.polls if at not in (seen.source, first) and str(at) in seen.metadata.read_route.servers]
 
 
-def why_no_reads(seen: Observation, endpoint: Address) -> str | None:
+def why_no_reads(seen: Observation, endpoint: Address) -> Text | None:
     """Return why a server should not be among the replicas that take reads, as a phrase after its address, or None."""
     poll = seen.poll(endpoint)
     promotion = seen.metadata.promotion
@@ -81,7 +82,7 @@ def _is_lost(poll: LastPoll) -> bool:
     return poll.failures > 1 or poll.age > _SILENT_AFTER
 
 
-def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
+def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -> Text | None:
     """Return why a server's data may differ from what the source had at the same GTIDs."""
     if status.unfinished or status.is_held:
         return UNFINISHED
@@ -134,7 +135,7 @@ def _may_lack_backlog(seen: Observation, poll: LastPoll) -> bool:
     return complete_at < source.backlog_at
 
 
-def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
+def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) -> Text | None:
     """Return why a replica may not join the route, although it could stay there."""
     poll = seen.poll(endpoint)
     limit = seen.config.source.failover.max_read_lag / 2

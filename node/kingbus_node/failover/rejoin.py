@@ -32,6 +32,8 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -52,7 +54,8 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     if not topology.is_polled:
         raise CommandRejected("the cluster manages no servers: set up source.failover (docs/tasks/set-up-failover.md)")
     if state.flavor is None or state.executed is None or source is None:
-        raise CommandRejected("the cluster has read nothing from its source yet: see `kingbus source show`")
+        advice = Message("see ", suggest("source show"))
+        raise CommandRejected("the cluster has read nothing from its source yet", advice=advice)
     polled = seen.poll(endpoint).current
     sources = source_identities(state)
     if polled is not None and polled.identity.key != identity:
@@ -136,16 +139,16 @@ def _start_replica(
     topology.record_startup(leader_term, endpoint, status)
     refuse_source(topology, endpoint, status.identity.key)
     if status.is_drained:
-        raise CommandRejected(f"{endpoint} {describe_drained(endpoint)}")
+        raise CommandRejected(Message(f"{endpoint} ", describe_drained(endpoint)))
     if seen.needs_fencing(endpoint, status) and not status.unfinished:
         _fence_former_source(topology, endpoint, server)
         seen, status = topology.observe_again(leader_term, endpoint, server)
     if filtered := seen.why_filtered(endpoint, status):
-        raise CommandRejected(f"{endpoint} {filtered}")
+        raise CommandRejected(Message(f"{endpoint} ", filtered))
     if not provisioning and (why := why_not_replica(endpoint, status, seen.state)):
-        raise CommandRejected(f"{endpoint} {why}")
+        raise CommandRejected(Message(f"{endpoint} ", why))
     if errant := seen.errant_gtids(status):
-        raise CommandRejected(f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
+        raise CommandRejected(Message(f"{endpoint} ", describe_errant(endpoint, errant)), own=errant)
     if status.backup:
         raise CommandRejected(f"{endpoint} {status.backup}")
     is_configured = seen.replicates_here(status) or seen.is_stranded(endpoint, status)
@@ -241,7 +244,6 @@ def _upstream(
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password
-    raise CommandRejected(
-        f"cannot configure replication on {endpoint}: {missing}. Give `kingbus source rejoin --rewind` or --rebuild "
-        "the options --user and --password-file"
-    )
+    rewind = suggest("source rejoin --rewind")
+    advice = Message("Give ", rewind, " or --rebuild the options --user and --password-file")
+    raise CommandRejected(f"cannot configure replication on {endpoint}", cause=missing, advice=advice)

@@ -38,6 +38,8 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
@@ -133,13 +135,14 @@ class Topology:
         try:
             endpoint = Address.parse(name)
         except ValueError as error:
-            raise CommandRejected(f"{name}: {error}", Rejection.INVALID) from error
+            raise CommandRejected(name, Rejection.INVALID, cause=error) from error
         servers = self.settings().servers
         if endpoint not in servers:
             names = ", ".join(map(str, servers))
             raise CommandRejected(
-                f"{endpoint} is not one of the managed servers ({names}): add it with `kingbus candidates add`",
+                f"{endpoint} is not one of the managed servers ({names})",
                 Rejection.NOT_FOUND,
+                advice=Message("add it with ", suggest("candidates add")),
             )
         return endpoint
 

@@ -36,6 +36,8 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
 
 if TYPE_CHECKING:  # only a node with an archive imports it
@@ -80,9 +82,9 @@ def with_dismissed(metadata: Metadata, file_id: str) -> Changes:
 def _unknown(file_id: str, problems: Sequence[str] = ()) -> CommandRejected:
     if problems:
         text = f"cannot fetch the errant transactions {file_id}: {'; '.join(problems)}"
-        return CommandRejected(f"{text}. Try again when that is solved", Rejection.UNAVAILABLE)
-    text = f"there are no saved errant transactions {file_id!r}: see `kingbus source errant list`"
-    return CommandRejected(text, Rejection.NOT_FOUND)
+        return CommandRejected(text, Rejection.UNAVAILABLE, advice="Try again when that is solved")
+    advice = Message("see ", suggest("source errant list"))
+    return CommandRejected(f"there are no saved errant transactions {file_id!r}", Rejection.NOT_FOUND, advice=advice)
 
 
 def _id_of(file: io.BufferedReader) -> str:

@@ -74,6 +74,8 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -271,8 +273,8 @@ class IngestManager:
             return None
         if not is_paused:
             raise DeadlineError(
-                "the first events from the new source are not committed, so the outcome of the switch is unknown: "
-                "check `kingbus source show` once the cluster has a quorum"
+                "the first events from the new source are not committed, so the outcome of the switch is unknown",
+                advice=Message("check ", suggest("source show"), " once the cluster has a quorum"),
             )
         if switch.is_committed(self._log.state.metadata):  # it was committed at the last moment
             self.resume()
@@ -418,7 +420,7 @@ class IngestManager:
         takes_over, self._takes_over = self._takes_over, False
         if self._idle:
             reason = (
-                "resume it with `kingbus source start`"
+                f"resume it with {suggest('source start')}"
                 if metadata.settings.stopped
                 else "a source switch is in progress"
             )

@@ -8,6 +8,7 @@ from typing import Final
 from kingbus_node.config.schema import Config
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 _PAGE: Final = "docs/tasks/recover-from-total-loss.md"
@@ -23,8 +24,8 @@ def describe_choices(config: Config, metadata: Metadata) -> str:
     """Return the ways forward for `undecided_archives`, or '' if there are none."""
     if metadata.awaits_source:
         return (
-            f"If {first_endpoint(config, metadata)} still is the source, run `kingbus source start`, or switch to the "
-            f"server that replaced it. {describe_recovery(config)}"
+            f"If {first_endpoint(config, metadata)} still is the source, run {suggest('source start')}, or switch to "
+            f"the server that replaced it. {describe_recovery(config)}"
         )
     if not metadata.foreign_archives:
         return ""
@@ -35,11 +36,15 @@ def describe_choices(config: Config, metadata: Metadata) -> str:
     )
 
 
-def describe_recovery(config: Config) -> str:
+def describe_recovery(config: Config) -> Message:
     """Return the two ways forward for a cluster that continues an archive whose history no server has."""
     server = config.source.endpoints[0]
-    return (
-        f"To recover a lost database, run {suggest('restore --into', server)}, and then "
-        f"{suggest('source switch', server)}. To start a new history without the archived data, run "
-        f"{suggest('source switch', server, '--reset-log')}. See {_PAGE}"
+    return Message(
+        "To recover a lost database, run ",
+        suggest("restore --into", server),
+        ", and then ",
+        suggest("source switch", server),
+        ". To start a new history without the archived data, run ",
+        suggest("source switch", server, "--reset-log"),
+        f". See {_PAGE}",
     )

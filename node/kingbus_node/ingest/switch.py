@@ -43,6 +43,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
@@ -142,14 +143,16 @@ class SourceSwitcher:
                 refuse_other_server(state, result.info)
         except ServerError as error:
             advice = describe_recovery(self._config)
-            raise CommandRejected(f"cannot replicate from the archive's last source: {error}. {advice}") from error
+            raise CommandRejected(
+                "cannot replicate from the archive's last source", cause=error, advice=advice
+            ) from error
         if result.missing not in ("", state.metadata.settings.accept_missing):
             raise self._lacks_archived(result)
 
     def _lacks_archived(self, result: Preflight) -> CommandRejected:
         advice = describe_recovery(self._config)
-        text = f"{result.endpoint} lacks {result.missing}, which the archive holds. {advice}"
-        return CommandRejected(text, missing=result.missing)
+        text = f"{result.endpoint} lacks {result.missing}, which the archive holds"
+        return CommandRejected(text, advice=advice, missing=result.missing)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """Reject a switch to another server while failover is on: only a promotion fences the old source first.
@@ -165,16 +168,15 @@ class SourceSwitcher:
         current = settings.first_endpoint(self._config, metadata)
         wanted = self._settings_after(changes).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
-            advice = f"Use {suggest('source promote', wanted[0])}"
+            remedy: Text = Message("Use ", suggest("source promote", wanted[0]))
             if wanted[0] in configured.failover.read_replicas:
-                advice = (
+                remedy = (
                     f"{wanted[0]} is a read replica, so it cannot be promoted either. Move it from "
                     "source.failover.read_replicas to source.failover.candidates"
                 )
-            raise CommandRejected(
-                f"source.failover is on, and a switch would leave {current} writable. {advice}, or set "
-                "source.failover.mode to off first"
-            )
+            # One summary, because `remedy` may begin with a host name, which would count as advice in lower case.
+            summary = f"source.failover is on, and a switch would leave {current} writable. "
+            raise CommandRejected(Message(summary, remedy, ", or set source.failover.mode to off first"))
 
     def _settings_after(self, changes: Mapping[str, Json]) -> SourceSettings:
         switched = settings.after_switch(self._config, self._log.state.metadata, changes)
@@ -238,7 +240,7 @@ class SourceSwitcher:
                 raise
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if filtered := find_filtered(self._log.state.metadata, result.info.identity):
-                raise CommandRejected(f"{result.endpoint} {filtered.describe('Switch to another server')}")
+                raise CommandRejected(Message(f"{result.endpoint} ", filtered.describe("Switch to another server")))
             if (
                 not reset_log
                 and state.file is not None
@@ -291,11 +293,13 @@ class SourceSwitcher:
             return
         for reader in self._replicas():
             if reader.server_id == result.info.server.server_id:
-                raise CommandRejected(
-                    f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
-                    f"with the same server_id {reader.server_id}, run {suggest('replicas kill', reader.identity)}, "
-                    "or switch with --force"
+                advice = Message(
+                    f"If {reader.user} from {reader.host} is a different replica with the same server_id "
+                    f"{reader.server_id}, run ",
+                    suggest("replicas kill", reader.identity),
+                    ", or switch with --force",
                 )
+                raise CommandRejected(f"{result.endpoint} {OWN_REPLICA}", advice=advice)
 
 
 @contextlib.contextmanager
@@ -310,18 +314,24 @@ def as_rejection() -> Iterator[None]:
     except ConfigError as error:
         raise CommandRejected("; ".join(error.problems), Rejection.INVALID) from error
     except ChangeRefusedError as error:
-        raise CommandRejected(str(error)) from error
+        raise _rejection(error, Rejection.CONFLICT) from error
     except UnknownFileNameError as error:
-        raise CommandRejected(str(error), Rejection.NOT_FOUND) from error
+        raise _rejection(error, Rejection.NOT_FOUND) from error
     except (DeadlineError, PurgeUnfinishedError) as error:
-        raise CommandRejected(str(error), Rejection.TIMED_OUT) from error
+        raise _rejection(error, Rejection.TIMED_OUT) from error
     except SourceRefused as error:
-        raise CommandRejected(str(error)) from error
+        raise _rejection(error, Rejection.CONFLICT) from error
     except Disconnected as error:
-        raise CommandRejected(f"cannot query the server: {error}", Rejection.REMOTE_FAILED) from error
+        raise CommandRejected("cannot query the server", Rejection.REMOTE_FAILED, cause=error) from error
     except ServerError as error:
-        raise CommandRejected(str(error), Rejection.REMOTE_FAILED) from error
+        raise _rejection(error, Rejection.REMOTE_FAILED) from error
     except (ConsensusFailedError, ConsensusClosedError) as error:
         raise outcome_unknown(str(error)) from error
     except ConsensusError as error:
-        raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
+        raise _rejection(error, Rejection.UNAVAILABLE) from error
+
+
+def _rejection(error: ProblemError, kind: Rejection) -> CommandRejected:
+    """Return a rejection with the error's own summary, cause and advice."""
+    problem = error.problem
+    return CommandRejected(problem.summary, kind, cause=problem.cause, advice=problem.advice)

@@ -81,7 +81,9 @@ from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity, Proposal, Snapshot, Storage
 from kingbus_node.store.durable import HardState
 from kingbus_node.store.errors import LogFullError
+from kingbus_node.util import problems
 from kingbus_node.util.standalone import node_label
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -497,8 +499,8 @@ class Raft:
             if self.leader is not None:
                 raise ChangeRefusedError("this node already belongs to a running cluster: no bootstrap is needed")
             raise ChangeRefusedError(
-                "cannot bootstrap: the data directory is not empty. To bootstrap from its log, run "
-                "`kingbus init --force-new-cluster`"
+                "cannot bootstrap: the data directory is not empty",
+                advice=problems.Message("To bootstrap from its log, run ", suggest("init --force-new-cluster")),
             )
         self._check_unclaimed()
 
@@ -512,7 +514,10 @@ class Raft:
             if greeting.cluster:
                 raise ChangeRefusedError(
                     f"cannot bootstrap: {peer} lists this node as a member of cluster {greeting.cluster}, whose leader "
-                    "will send it the log. If that cluster has no leader, run `kingbus status` there to see why"
+                    "will send it the log",
+                    advice=problems.Message(
+                        "If that cluster has no leader, run ", suggest("status"), " there to see why"
+                    ),
                 )
 
     def force_new_cluster(self, cluster: str, name: str, now: float) -> None:

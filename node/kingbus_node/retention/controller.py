@@ -38,6 +38,8 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
 from kingbus_node.util import audit
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -254,8 +256,8 @@ class RetentionController(Background):
                 return 0
             if plan.oldest.start_index > archived + 1:
                 raise ChangeRefusedError(
-                    f"a file before {plan.oldest.name} is not in the archive yet, so nothing was deleted: see "
-                    "`kingbus archive status`"
+                    f"a file before {plan.oldest.name} is not in the archive yet, so nothing was deleted",
+                    advice=Message("see ", suggest("archive status")),
                 )
             cut = min(plan.oldest.start_index, archived)  # the writer compares the last stored entry with the archive
             segments = pairwise(self._log.segment_files())
@@ -302,7 +304,8 @@ class RetentionController(Background):
         whole = known.first_file_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)
         if archived or whole:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
-            raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
+            advice = Message("see ", suggest("archive status"))
+            raise PurgeUnfinishedError(f"{what} is not in the archive yet", advice=advice)
 
     def _commit_purge(self, leader_term: LeaderTerm, plan: PurgePlan, reason: str) -> None:
         logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, reason)

@@ -32,6 +32,8 @@ from kingbus_node.dbserver.negotiation import (
 )
 from kingbus_node.source.errors import OwnReplica
 from kingbus_node.source.settings import heartbeat_period
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 OWN_REPLICA: Final = (
     "is a replica of this cluster, so it has no new transactions. To make it the source, first run STOP REPLICA; "
@@ -232,8 +234,8 @@ def _check_cluster_chain(connection: ServerConnection, replica: ReplicaIdentity)
     if replica.uuid in (first, *others):
         problem = "is this cluster itself" if first == replica.uuid else "replicates from this cluster"
         raise Refused(
-            f"the source at {connection.endpoint} {problem}, so it has no new transactions. Run `kingbus source "
-            "switch` with the server that clients write to"
+            f"the source at {connection.endpoint} {problem}, so it has no new transactions",
+            advice=Message("Run ", suggest("source switch"), " with the server that clients write to"),
         )
     # The source ends the dump when its chain changes, forcing a new check: two clusters may close a circle at once.
     connection.query(f"SET @kingbus_clusters = {quote(clusters)}")

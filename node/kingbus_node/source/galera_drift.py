@@ -32,6 +32,8 @@ from kingbus_node.source.gtid_gaps import connect_state_for
 from kingbus_node.source.gtid_reuse import has_checksums
 from kingbus_node.source.refusals import classify
 from kingbus_node.store.log import Log, data_entries
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -39,9 +41,10 @@ _TABLE_ID_AND_FLAGS: Final = 8
 """The bytes at the start of a row event that each member fills in by itself."""
 _QUERIES: Final = (EventType.QUERY, EventType.QUERY_COMPRESSED)
 _CONTROL_STATEMENTS: Final = (b"BEGIN", b"COMMIT", b"SAVEPOINT", b"ROLLBACK")
-_WAYS_ON: Final = (
-    "Lead the source's address to a member that matches the log, or run `kingbus source switch --reset-log` and "
-    "rebuild the replicas. With --force, the replicas may miss or repeat rows"
+_WAYS_ON: Final = Message(
+    "Lead the source's address to a member that matches the log, or run ",
+    suggest("source switch --reset-log"),
+    " and rebuild the replicas. With --force, the replicas may miss or repeat rows",
 )
 
 
@@ -128,7 +131,7 @@ def _fetch(newest: _NewestTransaction, info: SourceInfo, dumps: ExtraDumps) -> _
             return _first_transaction(dump.events(), newest.gtid)
     except DumpError as end:
         error = classify(end, by_position=False)
-        if isinstance(error, Refused) and error.cause is Cause.TRANSACTIONS_MISSING:
+        if isinstance(error, Refused) and error.known_cause is Cause.TRANSACTIONS_MISSING:
             return None
         raise error from end
 
@@ -166,6 +169,7 @@ def _gtid(event: memoryview, has_checksum: bool) -> MariadbGtid:
 def _drifted(evidence: str, gtid: MariadbGtid) -> Diverged:
     return Diverged(
         f"the GTIDs of this Galera member differ from those in the log: {evidence}. A member has logged a write that "
-        f"Galera did not replicate, or has run with other GTID settings. {_WAYS_ON}",
+        "Galera did not replicate, or has run with other GTID settings",
+        advice=_WAYS_ON,
         missing=str(gtid),
     )

@@ -43,7 +43,7 @@ class CatchUpAllowance:
         try:
             yield
         except Diverged as error:
-            if info.group is None or error.cause is not Cause.TRANSACTIONS_MISSING:
+            if info.group is None or error.known_cause is not Cause.TRANSACTIONS_MISSING:
                 raise
             if self._behind_since is None:
                 self._behind_since = time.monotonic()

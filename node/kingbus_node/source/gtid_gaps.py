@@ -17,6 +17,8 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 def deleted_domains(log: Log) -> frozenset[int]:
@@ -120,7 +122,9 @@ def refuse_purged(missing: str, log_gtids: ExecutedSet) -> None:
     if missing:
         raise Refused(
             f"the source has purged binary logs that Kingbus needs (missing: {missing}). The log holds "
-            f"{log_gtids or 'nothing'}. Switch to a server that still has them, or skip them with "
-            "`kingbus source switch --accept-purged`",
+            f"{log_gtids or 'nothing'}",
+            advice=Message(
+                "Switch to a server that still has them, or skip them with ", suggest("source switch --accept-purged")
+            ),
             missing=missing,
         )

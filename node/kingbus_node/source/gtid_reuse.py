@@ -37,6 +37,8 @@ from kingbus_node.source.errors import Diverged
 from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.gtid_gaps import connect_state_for
 from kingbus_node.store.log import Log, data_entries
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -221,9 +223,12 @@ def reappeared_error(gtids: GtidSet) -> Diverged:
     If asked to skip them, it would do so silently, even if they are different transactions.
     """
     return Diverged(
-        f"the source now has {gtids}, which it lacked at the forced switch and which the log already holds. If it has "
-        "caught up with the same transactions, switch to it again without --force. If it has reused the GTIDs after a "
-        "restore, switch to another server, or reset the log with `kingbus source switch --reset-log`",
+        f"the source now has {gtids}, which it lacked at the forced switch and which the log already holds",
+        advice=Message(
+            "If it has caught up with the same transactions, switch to it again without --force. If it has reused the "
+            "GTIDs after a restore, switch to another server, or reset the log with ",
+            suggest("source switch --reset-log"),
+        ),
         missing=str(gtids),
     )
 
@@ -231,9 +236,13 @@ def reappeared_error(gtids: GtidSet) -> Diverged:
 def duplicate_error(gtid: MariadbGtid) -> Diverged:
     """Return the error for a MariaDB source that sends a GTID that the log got from an earlier source."""
     return Diverged(
-        f"the source sent {gtid}, which the log already holds. If you replayed lost transactions to it, run "
-        f"`kingbus source switch` to it again before clients write to it. Otherwise server {gtid.server} has reused "
-        "GTIDs after a reset or restore: switch to another server, or reset the log with --reset-log",
+        f"the source sent {gtid}, which the log already holds",
+        advice=Message(
+            "If you replayed lost transactions to it, run ",
+            suggest("source switch"),
+            f" to it again before clients write to it. Otherwise server {gtid.server} has reused GTIDs after a reset "
+            "or restore: switch to another server, or reset the log with --reset-log",
+        ),
         missing=str(gtid),
     )
 

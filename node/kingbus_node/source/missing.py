@@ -54,7 +54,9 @@ class MissingFinder:
         """Return None if `error` has another cause, or the server is no successor: it is unrelated, or a replica that
         may still catch up. `info` and `dumps` are of the server that was refused.
         """
-        if not (isinstance(error, Diverged) and error.cause is Cause.TRANSACTIONS_MISSING and error.missing and info):
+        if not (
+            isinstance(error, Diverged) and error.known_cause is Cause.TRANSACTIONS_MISSING and error.missing and info
+        ):
             return None
         if dumps.settings.failover.mode != "off":
             return None  # the way to continue is then a promotion, which loses nothing

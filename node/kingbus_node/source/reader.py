@@ -225,7 +225,7 @@ class SourceReader:
             advice += login_advice(error, endpoint, has_logged_in=has_logged_in, has_failover=has_failover)
             dumps = ExtraDumps(endpoint, self._settings, self._context.interrupter)
             lacked = self._missing.find(error, self.tracker.info, dumps)
-            cause = error.cause or (Cause.OTHER_HISTORY if isinstance(error, Diverged) else None)
+            cause = error.known_cause or (Cause.OTHER_HISTORY if isinstance(error, Diverged) else None)
             self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, cause, lacked)
         except (ServerError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)

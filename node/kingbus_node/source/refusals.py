@@ -36,7 +36,7 @@ _TRANSIENT_ERRORS: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 
 
 _WRONG_PASSWORD: Final = (
     "the password in this node's source.password_file; if another node has the correct one, run "
-    "`kingbus leader transfer`"
+    f"{suggest('leader transfer')}"
 )
 _WRONG_PLUGIN: Final = "that the account exists, and uses an authentication plugin that the server has loaded"
 
@@ -87,7 +87,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
             f"the source has purged binary logs that Kingbus needs{known}. Source error: {error}",
             code=error.code,
             missing=missing,
-            cause=Cause.TRANSACTIONS_MISSING,
+            known_cause=Cause.TRANSACTIONS_MISSING,
         )
     if "same server_uuid/server_id" in text or "same server_id" in text or "same server_uuid" in text:
         return Refused(
@@ -107,7 +107,7 @@ def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, ha
     if is_unknown and has_logged_in and has_failover:  # only a promotion changes the source
         return (
             ". If another server has this address now, as after the loss of a volume, the source is down: run "
-            "`kingbus source promote`. Otherwise restore the cluster's account or the server's key"
+            f"{suggest('source promote')}. Otherwise restore the cluster's account or the server's key"
         )
     prepare = f"run {suggest('source prepare', endpoint, '--to', 'DIR')} with the directory of the cluster's files"
     if isinstance(error, UnknownKeyError):

@@ -50,6 +50,8 @@ from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Flag
 from kingbus_node.store.log import Log, data_entries
 from kingbus_node.store.state import CurrentFile, LogState
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _PURGED_FILES: Final = 100
 """The maximum number of file names to try when a MariaDB source has purged the log's last file."""
@@ -233,8 +235,12 @@ def refuse_other_server(state: LogState, info: SourceInfo) -> None:
     if known != info.identity:
         raise Refused(
             f"this server ({info.identity}) is not the source that the log continues ({known or 'unknown'}), and a "
-            f"change of server needs GTIDs. {HOW_TO_TURN_GTIDS_ON}. To begin a new history instead, run `kingbus "
-            "source switch --reset-log`, and rebuild the replicas"
+            f"change of server needs GTIDs. {HOW_TO_TURN_GTIDS_ON}",
+            advice=Message(
+                "To begin a new history instead, run ",
+                suggest("source switch --reset-log"),
+                ", and rebuild the replicas",
+            ),
         )
 
 
@@ -394,7 +400,7 @@ def _refuse_missing(resumption: _Resumption) -> None:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. {_why_missing(missing, info)}",
             missing=str(missing),
-            cause=Cause.TRANSACTIONS_MISSING,
+            known_cause=Cause.TRANSACTIONS_MISSING,
         )
     risk = find_reuse_risk(log_gtids, info, deleted)
     if risk is not None:

@@ -185,12 +185,18 @@ def override_warnings(config: Config, metadata: Metadata) -> list[str]:
         known = {**known, "tls": local["tls"]}
     if metadata.reset_file:  # a reset chooses its own start
         known = {**known, "start": local["start"]}
-    return [
-        f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses {_format(known[key])}. "
-        f"The file applies only to new clusters: use {suggest('source', 'switch' if key == 'endpoints' else 'set')}"
-        for key in KEYS
-        if key in known and known[key] != local[key] and not (key == "endpoints" and _was_promoted(config, known[key]))
-    ]
+    warnings = []
+    for key in KEYS:
+        if key not in known or known[key] == local[key]:
+            continue
+        if key == "endpoints" and _was_promoted(config, known[key]):
+            continue
+        command = suggest("source switch") if key == "endpoints" else suggest("source set")
+        warnings.append(
+            f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses "
+            f"{_format(known[key])}. The file applies only to new clusters: use {command}"
+        )
+    return warnings
 
 
 def _was_promoted(config: Config, endpoints: Json) -> bool:

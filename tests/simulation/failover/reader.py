@@ -94,8 +94,8 @@ class Reader:
         session = Session(self._world.network, self._node.name, server, is_standby=True)
         if lacks_log(self._world, server):
             if server.gtids().lacks(self._world.raft.state.executed):
-                raise Refused("it lacks transactions that the log holds", cause=Cause.TRANSACTIONS_MISSING)
-            raise Refused("it has reused GTIDs", cause=Cause.OTHER_HISTORY)
+                raise Refused("it lacks transactions that the log holds", known_cause=Cause.TRANSACTIONS_MISSING)
+            raise Refused("it has reused GTIDs", known_cause=Cause.OTHER_HISTORY)
         return session
 
     def _read(self, term, run):
@@ -108,7 +108,7 @@ class Reader:
                 except ServerError as error:
                     if self._run is run:
                         state = SourceState.REFUSED if isinstance(error, Refused) else SourceState.CONNECTING
-                        self._report(state, server, error=str(error), cause=getattr(error, "cause", None))
+                        self._report(state, server, error=str(error), cause=getattr(error, "known_cause", None))
                     self._scheduler.sleep(_RETRY)
 
     def _dump(self, term, run, session):

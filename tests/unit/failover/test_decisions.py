@@ -72,7 +72,7 @@ def test_source_is_not_fenced_for_commits_that_wait_for_their_acknowledgement():
 def test_source_that_lacks_what_the_log_had_before_its_poll_is_fenced(mode, action):
     decision = decide_source(observation({DB1: LastPoll(source_status(8, access=mode), log_gtids=gtids(10))}))
     assert (decision.action, decision.takes_writes) == (action, False)
-    assert f"{UUID1}:9-10" in decision.problem
+    assert f"{UUID1}:9-10" in str(decision.problem)
 
 
 @pytest.mark.parametrize("flaw", [{"age": 10}, {"outdated": True}, {"error": "timed out"}])
@@ -100,7 +100,7 @@ def test_source_is_made_writable_unless_an_administrator_has_changed_it(changes,
     metadata = Metadata.writable.to(Writable(str(DB1)))
     decision = decide_source(observation({DB1: source_status(**changes)}, metadata=metadata, reader=reader))
     assert (decision.action, bool(decision.problem)) == (action, bool(problem))
-    assert problem in decision.problem
+    assert problem in str(decision.problem)
 
 
 @pytest.mark.parametrize(

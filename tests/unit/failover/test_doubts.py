@@ -51,6 +51,7 @@ from kingbus_node.failover.replica_decisions import decide_replica
 from kingbus_node.failover.unused_domains import UnusedDomains
 from kingbus_node.store.metadata import KnownSource, Metadata, StoredSource
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.suggestions import suggest
 
 CANDIDATE = MYSQL.identity.key
 KNOWN = PROTECTED | Metadata.source.to(StoredSource(identity=f"uuid:{UUID1}"))
@@ -263,13 +264,13 @@ def test_advice_offers_a_choice_if_source_and_candidate_may_both_lack_rows():
 def test_source_in_doubt_waits_for_a_candidate_that_is_only_down():
     seen = after_source_restart(has_lossy_flush=True)[0].observe()
     seen = seen.with_poll(DB2, LastPoll(replica_status(), error="refused"))
-    assert "without loss, once a candidate is ready" in decide_source(seen).problem
+    assert "without loss, once a candidate is ready" in str(decide_source(seen).problem)
 
 
 def test_source_in_doubt_without_a_working_candidate_can_be_kept():
     last, _ = after_polls(FILTERING, source=source_status(boot=5, has_lossy_flush=True))
     seen = after_polls(replica_status(11), metadata=last.metadata, source=source_status(access=FENCED))[0].observe()
-    assert re.findall("`kingbus ([^`]+)`", decide_source(seen).problem) == [f"source promote {DB1} --accept-loss"]
+    assert decide_source(seen).problem.commands == [suggest("source promote", DB1, "--accept-loss")]
 
 
 @pytest.mark.parametrize(("source_uuid", "counted"), [("mysql", 13146), ("", 0)])

@@ -140,7 +140,7 @@ READ_FLAWS = {
 
 @pytest.mark.parametrize("reason", READ_FLAWS)
 def test_flawed_replica_takes_no_reads(reason):
-    assert reason in why_no_reads(READ_FLAWS[reason], DB2)
+    assert reason in str(why_no_reads(READ_FLAWS[reason], DB2))
 
 
 WARNINGS = {
@@ -207,7 +207,7 @@ def test_candidate_that_its_promotion_has_stopped_gets_no_advice():
 
 
 def test_keeping_a_doubted_source_is_not_advised_while_a_candidate_is_ready():
-    assert "--accept-loss" not in decide_source(CLUSTER_FLAWS["may have lost rows"]).problem
+    assert "--accept-loss" not in str(decide_source(CLUSTER_FLAWS["may have lost rows"]).problem)
 
 
 def test_server_that_is_no_replica_has_no_lag():

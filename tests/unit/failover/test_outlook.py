@@ -191,7 +191,7 @@ def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_sourc
     def problems(status, log: str = "", sources=None) -> list[str]:
         state = observation(flavor=Flavor.MARIADB, log=log, metadata={"server_ids": sources}).state
         poll = LastPoll(status)
-        return list(candidate_problems(OTHER, poll, state, 1))
+        return [str(problem) for problem in candidate_problems(OTHER, poll, state, 1)]
 
     for log, command in (("", "`kingbus replicas add"), ("0-1-5", "`kingbus candidates add")):
         (problem,) = problems(MARIADB, log)

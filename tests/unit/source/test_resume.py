@@ -480,7 +480,7 @@ def test_source_that_has_lost_transactions_is_refused_with_a_cause(flavor: Flavo
     harness.session(origin)
     error = harness.session(small_source(flavor))
     assert isinstance(error, Diverged)
-    assert error.cause is Cause.TRANSACTIONS_MISSING
+    assert error.known_cause is Cause.TRANSACTIONS_MISSING
 
 
 def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
@@ -496,7 +496,7 @@ def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
         relay.write(row, server_id=1)
         error = harness.session(relay)
         assert isinstance(error, Diverged)
-        assert (error.missing, error.cause) == ("0-1-3", None)  # the message has its own remedy
+        assert (error.missing, error.known_cause) == ("0-1-3", None)  # the message has its own remedy
         assert harness.log.files() == before
 
 

@@ -25,7 +25,9 @@ from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.pki import SERVER_AND_CLIENT
+from kingbus_node.util.problems import Message
 from kingbus_node.util.reloading import ReloadingFile
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -98,7 +100,8 @@ class PeerTls:
 def check_key_usages(remote: frozenset[x509.ObjectIdentifier], local: frozenset[x509.ObjectIdentifier]) -> None:
     """Raise ProtocolError unless the extended key usages `remote` are acceptable to a node that has `local`."""
     if (remote or local) and not remote >= local | SERVER_AND_CLIENT:
-        raise ProtocolError("the peer's certificate is not a node certificate: create one with `kingbus certs`")
+        advice = Message("create one with ", suggest("certs"))
+        raise ProtocolError("the peer's certificate is not a node certificate", advice=advice)
 
 
 def check_names(names: Sequence[str], address: str) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from kingbus_node.dbserver.dialect import Dialect, old_variable
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 DRAIN_VARIABLE: Final = "init_replica"
@@ -28,9 +29,9 @@ def read_drained(server: Queries) -> bool:
     return is_drained(read_variables(server, [DRAIN_VARIABLE]))
 
 
-def describe_drained(server: object) -> str:
+def describe_drained(server: object) -> Message:
     """Return the phrase that follows the address of a drained server."""
-    return f"is drained: restart it, or run {suggest('source drain', server, '--undo')}"
+    return Message("is drained: restart it, or run ", suggest("source drain", server, "--undo"))
 
 
 def drained_sql(dialect: Dialect) -> str:

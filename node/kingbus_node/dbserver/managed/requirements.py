@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.group import Group, GroupKind
 from kingbus_node.dbserver.facts.management import Management
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.util.suggestions import suggest
 
 MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
 """Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
@@ -33,7 +34,7 @@ _SAFE_APPLIER_SETTINGS: Final = {
 """The values with which a replica applies each change as it is, or else stops. The first one is the default."""
 JUDGED_VARIABLES: Final = (*_SAFE_APPLIER_SETTINGS, FLUSH_AT_COMMIT, "sync_binlog")
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
-_INSTALL_SEMI_SYNC: Final = "`kingbus source install-plugin HOST:PORT semi-sync` with its address"
+_INSTALL_SEMI_SYNC: Final = f"{suggest('source install-plugin', 'HOST:PORT', 'semi-sync')} with its address"
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 _RESTORED: Final = "Kingbus corrects this setting once it is connected"
 

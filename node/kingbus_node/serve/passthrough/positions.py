@@ -31,6 +31,7 @@ from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import CurrentFile, LogState
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 _CATCH_UP_SECONDS: Final = 0.5
@@ -177,5 +178,5 @@ def _coming_name(last: CurrentFile, source_name: str) -> str | None:
 
 
 def _no_position(reason: str) -> MySQLError:
-    text = f"Kingbus cannot give a binlog position, because {reason}. Check `kingbus status`, then try again"
+    text = f"Kingbus cannot give a binlog position, because {reason}. Check {suggest('status')}, then try again"
     return error(ErrorCode.UNKNOWN_ERROR, text)

@@ -28,6 +28,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.control import CallError
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 _QUERY_SECONDS: Final = 10.0
@@ -144,5 +145,5 @@ class DumpEnd:
 
 
 def _incomplete(reason: str) -> MySQLError:
-    text = f"This dump may lack the newest transactions, because {reason}. Check `kingbus status`, then try again"
+    text = f"This dump may lack the newest transactions, because {reason}. Check {suggest('status')}, then try again"
     return error(ErrorCode.SERVER_SHUTDOWN, text)

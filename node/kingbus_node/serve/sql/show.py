@@ -23,6 +23,7 @@ from kingbus_node.serve.sql.statements import (
     ShowWarnings,
 )
 from kingbus_node.serve.sql.view import LogEvent, LogFile
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, error
 from kingbus_node.wire.resultset import (
@@ -250,7 +251,7 @@ def _events(session: SessionState, show: ShowBinlogEvents) -> Iterator[LogEvent]
 
 def _incomplete_events(stored: Iterable[LogEvent], name: str) -> Iterator[LogEvent]:
     yield from stored
-    text = f"The rest of {name} has not reached this node yet. Check `kingbus status`, then try again"
+    text = f"The rest of {name} has not reached this node yet. Check {suggest('status')}, then try again"
     raise error(ErrorCode.UNKNOWN_ERROR, text)
 
 
