@@ -151,6 +151,8 @@ class _WholePoll:
 
 
 class _Poller:
+    """A thread that polls one server about once a second. Other threads read its `last_poll`."""
+
     def __init__(
         self,
         endpoint: Address,
@@ -176,6 +178,10 @@ class _Poller:
         self._domains = DomainFinder(log)
         self._interrupter = Interrupter()
         self._ip: str | None = None
+        self._server: ManagedServer | None = None  # the connection, while there is one
+        self._account_problem: str | None = None  # of the replication account, as of its last check
+        self._account_check_at = 0.0  # when it is next checked
+        self._binlog_filters: tuple[str, ...] | None = None  # None until they have been read for this connection
         self._filters_at = 0.0  # when to ask again for filters that could not be read
         self._whole: _WholePoll | None = None
         self.is_brief = False
@@ -193,70 +199,12 @@ class _Poller:
         self._ip = sock.getpeername()[0]
 
     def _run(self) -> None:
-        server: ManagedServer | None = None
-        problem: str | None = None
-        filters: tuple[str, ...] | None = None
-        check_at = 0.0  # when the replication account is next checked
         while not self._interrupter.stopped.is_set():
             try:
-                old, self._settings = self._settings, self.settings
-                if server is not None and old is not self._settings and poller_must_reconnect(old, self._settings):
-                    server.close()
-                    server = None
-                if server is None:
-                    server = self._connect(
-                        self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
-                    )
-                    check_at = 0.0
-                    filters = None
-                    self._whole = None
-                started = runtime.monotonic()
-                if started >= check_at:
-                    problem, valid_for = _check_account(server, self._endpoint, self._settings)
-                    check_at = started + valid_for
-                state = self._log.state
-                log_gtids = state.executed
-                self._lag.sample(started, log_gtids)
-                status = self._poll(server, started)
-                if filters is None:
-                    filters = self._filters(status)
-                if filters:
-                    status = replace(status, binlog_filters=filters, blockers=(*status.blockers, *filters))
-                if problem:
-                    status = replace(status, blockers=(*status.blockers, problem))
-                if not self._interrupter.stopped.is_set() and self._may_change(self._endpoint, status):
-                    if status.starts_fenced is False:
-                        with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
-                            server.persist_fencing()
-                    self._limit.adjust(server, status)
-                elif status.is_full:  # this may be the connection that is reserved for administrators
-                    server.close()
-                    server = None
-                if self._is_comparable(self._endpoint, status):
-                    last = self.last_poll.status
-                    unused = self._domains.find(status.gtids, state)
-                    self._log_lag.sample(started, status.gtids.executed)
-                    lag = self._lag.measure(partial(_lacks, status, unused))
-                    unapplied = _unapplied(status, unused, log_gtids)
-                    self.last_poll = LastPoll(
-                        status,
-                        at=started,
-                        log_gtids=log_gtids,
-                        unused_domains=unused,
-                        lag=lag,
-                        backlog=self._backlog.measure(started, status.gtids, unapplied, is_behind=lag.at_least > 0),
-                        log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
-                        backlog_at=self._backlog_at(state, started),
-                        ip=self._ip,
-                        first_gtids=self._first_gtids(status),
-                        earlier_xa=None if last is None else last.prepared_xa,
-                        was_at_risk=self._was_at_risk(state, status, unused),
-                    )
+                self._run_round()
             except ServerError as error:
                 self._fail(error)
-                if server is not None:
-                    server.close()
-                    server = None
+                self._disconnect()
             except Exception as error:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(error)
@@ -264,9 +212,84 @@ class _Poller:
             if self.due.wait(_INTERVAL - _MIN_INTERVAL):
                 self._whole = None
             self.due.clear()
-        if server is not None:
-            server.close()
+        self._disconnect()
         self._interrupter.close()
+
+    def _run_round(self) -> None:
+        """Poll the server once, and publish the result as `last_poll`. Raises ServerError."""
+        server = self._connection()
+        started = runtime.monotonic()
+        if started >= self._account_check_at:
+            self._account_problem, valid_for = _check_account(server, self._endpoint, self._settings)
+            self._account_check_at = started + valid_for
+        state = self._log.state  # before the poll: see `failover.observation`
+        log_gtids = state.executed
+        self._lag.sample(started, log_gtids)
+        status = self._with_other_blockers(self._poll(server, started))
+        if not self._interrupter.stopped.is_set() and self._may_change(self._endpoint, status):
+            if status.starts_fenced is False:
+                with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
+                    server.persist_fencing()
+            self._limit.adjust(server, status)
+        elif status.is_full:  # this may be the connection that is reserved for administrators
+            self._disconnect()
+        if self._is_comparable(self._endpoint, status):
+            self.last_poll = self._compare_with_log(status, started, state, log_gtids)
+
+    def _connection(self) -> ManagedServer:
+        """Return the connection. Open a new one if there is none, or if changed settings require that."""
+        old_settings = self._settings
+        self._settings = self.settings
+        have_changed = old_settings is not self._settings
+        if self._server is not None and have_changed and poller_must_reconnect(old_settings, self._settings):
+            self._disconnect()
+        if self._server is None:
+            self._server = self._connect(
+                self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
+            )
+            self._account_check_at = 0.0
+            self._binlog_filters = None
+            self._whole = None
+        return self._server
+
+    def _disconnect(self) -> None:
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+    def _with_other_blockers(self, status: PolledServer) -> PolledServer:
+        """Add the obstacles to a promotion that are not read in every poll: binlog filters and the account."""
+        if self._binlog_filters is None:
+            self._binlog_filters = self._filters(status)
+        if filters := self._binlog_filters:
+            status = replace(status, binlog_filters=filters, blockers=(*status.blockers, *filters))
+        if self._account_problem:
+            status = replace(status, blockers=(*status.blockers, self._account_problem))
+        return status
+
+    def _compare_with_log(
+        self, status: PolledServer, started: float, before: LogState, log_gtids: ExecutedSet | None
+    ) -> LastPoll:
+        """Return a poll that began at `started`, with the lags. The log was in the state `before`, with `log_gtids`."""
+        last = self.last_poll.status
+        unused = self._domains.find(status.gtids, before)
+        self._log_lag.sample(started, status.gtids.executed)
+        lag = self._lag.measure(partial(_lacks, status, unused))
+        unapplied = _unapplied(status, unused, log_gtids)
+        return LastPoll(
+            status,
+            at=started,
+            log_gtids=log_gtids,
+            unused_domains=unused,
+            lag=lag,
+            backlog=self._backlog.measure(started, status.gtids, unapplied, is_behind=lag.at_least > 0),
+            log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
+            backlog_at=self._backlog_at(before, started),
+            ip=self._ip,
+            first_gtids=self._first_gtids(status),
+            earlier_xa=None if last is None else last.prepared_xa,
+            was_at_risk=self._was_at_risk(before, status, unused),
+        )
 
     def _first_gtids(self, status: PolledServer) -> ServerGtids | None:
         if status.upstream is None:

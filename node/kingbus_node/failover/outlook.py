@@ -22,6 +22,7 @@ from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.estimate import failover_seconds
 from kingbus_node.failover.faults import (
+    Fault,
     Kind,
     Obstacle,
     candidates_can_probe,
@@ -51,6 +52,7 @@ from kingbus_node.util.suggestions import suggest
 
 BEHIND: Final = "in a failover to it, writes wait until it has caught up"
 
+_WILL_FAIL_OVER: Final = "Kingbus will fail over automatically"
 _CONDITIONS: Final = {
     Kind.DOWN: "unless a node or the candidate reaches the source",
     Kind.REPLACED: "unless the source returns to its address",
@@ -79,16 +81,7 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         return Protection("unprotected", [text])
     if not seen.polls:
         return Protection("unprotected", [Reason.NOT_POLLED_YET])
-    reasons = [
-        *_reader_problems(seen),
-        *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
-    ]
-    if seen.why_source_doubted():
-        reasons = [str(describe_doubted_source(seen)), *_without_semi_sync_risks(seen, reasons)]
-    if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
-        reasons.append(text)
-    if len(stale := login_problems(seen)) == len(seen.promotable()):
-        reasons += stale
+    reasons = _problems_of_servers(seen, errors)
     if seen.is_protected:
         if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source() or seen.why_source_doubted():
             reasons.append(Reason.WAS_PROTECTED if has_watched_source(seen) else Reason.LAST_SEEN_PROTECTED)
@@ -98,6 +91,21 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         reasons = [f"{seen.source} was unavailable, and applications are not routed to it yet"]
     reasons += [error for error in errors if error not in reasons]
     return Protection("unprotected" if reasons else "protected", reasons, failover_seconds(seen))
+
+
+def _problems_of_servers(seen: Observation, errors: Sequence[str]) -> list[str]:
+    """Return what is wrong with the source, with reading from it, or with all of its candidates at once."""
+    reasons = [
+        *_reader_problems(seen),
+        *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
+    ]
+    if seen.why_source_doubted():
+        reasons = [str(describe_doubted_source(seen)), *_without_semi_sync_risks(seen, reasons)]
+    if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
+        reasons.append(text)
+    if len(stale := login_problems(seen)) == len(seen.promotable()):  # otherwise they are only `warnings`
+        reasons += stale
+    return reasons
 
 
 def _without_semi_sync_risks(seen: Observation, reasons: Sequence[str]) -> list[str]:
@@ -314,21 +322,30 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic" or seen.metadata.awaits_source:
         return None
-    why, advice = (refusal, "") if refusal else _describe_obstacle(seen)
-    if why:
-        why = f"{why}. {advice}" if advice and is_failing else why  # do not advise replacing a source that works
+    if why := refusal or _why_blocked(seen, is_failing=is_failing):
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
-    will = "Kingbus will fail over automatically"
     if fault is None and reader.state is SourceState.CONNECTED:
-        return NextFailover("waiting", f"{will} if the binlog connection to the source fails too")
+        return NextFailover("waiting", f"{_WILL_FAIL_OVER} if the binlog connection to the source fails too")
     if fault is None:
-        wait = f"{failover.after:g} s"
-        if not candidates_can_probe(seen) and failover.stalled_after > failover.after:
-            wait = f"{failover.stalled_after:g} s, or refuses connections for {wait}"
-        text = f"{will} if the source answers no poll for {wait}"
-        if crash_wait(seen.config, seen.metadata) < failover.after:
-            text += f", or {crash_wait(seen.config, seen.metadata):g} s after a crash"
-        return NextFailover("waiting", text)
+        return NextFailover("waiting", _describe_waits(seen))
+    return _countdown(seen, fault)
+
+
+def _describe_waits(seen: Observation) -> str:
+    """Say how long a source that still answers polls would have to fail before it is replaced."""
+    failover = seen.config.source.failover
+    wait = f"{failover.after:g} s"
+    if not candidates_can_probe(seen) and failover.stalled_after > failover.after:
+        wait = f"{failover.stalled_after:g} s, or refuses connections for {wait}"
+    text = f"{_WILL_FAIL_OVER} if the source answers no poll for {wait}"
+    after_crash = crash_wait(seen.config, seen.metadata)
+    if after_crash < failover.after:
+        text += f", or {after_crash:g} s after a crash"
+    return text
+
+
+def _countdown(seen: Observation, fault: Fault) -> NextFailover:
+    """Say when the source will be replaced because of its fault, and what would still prevent that."""
     left = max(0.0, fault.left)
     when = f"in {math.ceil(left)} s" if left else "now"
     condition = _CONDITIONS[fault.kind]
@@ -336,7 +353,13 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
         condition = "unless a node reaches the source"
         if seen.outage is None and left:  # the nodes have yet to say whether it refuses connections
             when = f"within {math.ceil(left)} s"
-    return NextFailover("waiting", f"{will} {when}, {condition}", round(left, 1))
+    return NextFailover("waiting", f"{_WILL_FAIL_OVER} {when}, {condition}", round(left, 1))
+
+
+def _why_blocked(seen: Observation, *, is_failing: bool) -> str:
+    """Return why there will be no automatic failover, or ''. It does not advise replacing a source that works."""
+    why, advice = _describe_obstacle(seen)
+    return f"{why}. {advice}" if advice and is_failing else why
 
 
 def _describe_obstacle(seen: Observation) -> tuple[str, str]:

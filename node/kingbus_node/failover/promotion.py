@@ -16,6 +16,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.blocked_applier import BlockedApplier
 from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
@@ -323,38 +324,10 @@ class PromotionRunner:
         self, leader_term: LeaderTerm, request: Promotion, source: Address, old: ManagedServer, progress: Progress
     ) -> bool:
         """Stop all writes on the source and wait for its last transactions. Return whether they all reached the log."""
-        blockers = ""
-        if (status := old.poll()).access.mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
-            if self._topology.observe().is_acknowledging(source):  # otherwise its commits hang until the promotion
-                blockers = _await_long_writes(old, _DRAINED_WRITES_TIMEOUT if status.is_drained else LOCK_WAIT_TIMEOUT)
-            if blockers and not status.is_drained:
-                raise CommandRejected(blocked_message(source, blockers))
-            config = self._topology.config
-            self._topology.record(leader_term, lambda old: closing_route(config, old, source) | event_metadata(status))
-        elif not status.mode_changed:  # it has just restarted. The changes below must not pass for an administrator's
-            self._topology.record(leader_term, Metadata.writable.to(False))
+        status = old.poll()
+        blockers = self._announce_closing(leader_term, source, old, status)
         progress.read_only_at = runtime.monotonic()
-        try:
-            with progress.step(Stage.READ_ONLY, request.to):
-                if blockers:
-                    progress.warnings.append(f"killed {blockers} on {source}")
-                    old.fence(self._topology.deadline())
-                old.set_read_only(self._topology.deadline())
-                # A read-only server still logs XA PREPARE and FLUSH, and MySQL also XA COMMIT, among others.
-                old.fence(self._topology.deadline())
-                old.await_killed()
-            final = old.poll()
-        except QueryError as error:
-            may_fence = status.is_drained or not self._topology.observe().is_acknowledging(source)
-            if error.code != ER_LOCK_WAIT_TIMEOUT or not may_fence:
-                why = old.read_only_blockers() if error.code == ER_LOCK_WAIT_TIMEOUT else f"an error: {error}"
-                raise CommandRejected(blocked_message(source, why)) from error
-            old.fence(self._topology.deadline())
-            if status.is_drained:
-                with contextlib.suppress(QueryError):  # a rollback may take long, and commits nothing
-                    old.stop_writes(self._topology.deadline())
-            old.await_killed()
-            final = old.poll()
+        final = self._shut_out_writers(request, source, old, status, blockers, progress)
         if (writable := self._topology.metadata.writable) and writable.closing:
             self._topology.record(leader_term, Metadata.writable.to(False))
         with progress.step(Stage.DRAIN, request.to):
@@ -370,6 +343,62 @@ class PromotionRunner:
             raise CommandRejected(text, advice="To promote without them, use --accept-loss")
         old.fence(self._topology.deadline())
         return False
+
+    def _announce_closing(
+        self, leader_term: LeaderTerm, source: Address, old: ManagedServer, status: PolledServer
+    ) -> str:
+        """Record that Kingbus is about to stop the writes on the source, whose connection is `old`.
+
+        Long write statements get a moment to end first. If they do not, raise CommandRejected. On a drained source,
+        return their description instead, because they are to be killed. Return '' if there are none.
+        """
+        blockers = ""
+        if status.access.mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
+            if self._topology.observe().is_acknowledging(source):  # otherwise its commits hang until the promotion
+                blockers = _await_long_writes(old, _DRAINED_WRITES_TIMEOUT if status.is_drained else LOCK_WAIT_TIMEOUT)
+            if blockers and not status.is_drained:
+                raise CommandRejected(blocked_message(source, blockers))
+            config = self._topology.config
+            self._topology.record(leader_term, lambda old: closing_route(config, old, source) | event_metadata(status))
+        elif not status.mode_changed:  # it has just restarted. The changes below must not pass for an administrator's
+            self._topology.record(leader_term, Metadata.writable.to(False))
+        return blockers
+
+    def _shut_out_writers(
+        self,
+        request: Promotion,
+        source: Address,
+        old: ManagedServer,
+        status: PolledServer,
+        blockers: str,
+        progress: Progress,
+    ) -> PolledServer:
+        """Make the source read-only, fence it, and return a poll from after its last write. Raises CommandRejected.
+
+        `status` is its poll from before, and `blockers` describes the long writes to kill first. If a lock keeps it
+        from becoming read-only, the fence alone will do on a source that is drained, or whose commits hang anyway.
+        """
+        try:
+            with progress.step(Stage.READ_ONLY, request.to):
+                if blockers:
+                    progress.warnings.append(f"killed {blockers} on {source}")
+                    old.fence(self._topology.deadline())
+                old.set_read_only(self._topology.deadline())
+                # A read-only server still logs XA PREPARE and FLUSH, and MySQL also XA COMMIT, among others.
+                old.fence(self._topology.deadline())
+                old.await_killed()
+            return old.poll()
+        except QueryError as error:
+            may_fence = status.is_drained or not self._topology.observe().is_acknowledging(source)
+            if error.code != ER_LOCK_WAIT_TIMEOUT or not may_fence:
+                why = old.read_only_blockers() if error.code == ER_LOCK_WAIT_TIMEOUT else f"an error: {error}"
+                raise CommandRejected(blocked_message(source, why)) from error
+            old.fence(self._topology.deadline())
+            if status.is_drained:
+                with contextlib.suppress(QueryError):  # a rollback may take long, and commits nothing
+                    old.stop_writes(self._topology.deadline())
+            old.await_killed()
+            return old.poll()
 
     def _switch_to(
         self,
@@ -387,11 +416,9 @@ class PromotionRunner:
         lost = why_not_replica(target, status, seen.state)
         filtered = seen.why_filtered(target, status)
         marked = why_marked(target, status)
-        reasons: list[Text] = [
-            *status.blockers,
-            *status.other_readers,
-            *filter(None, [marked, filtered, status.backup, lost, errant and describe_errant(target, errant)]),
-        ]
+        why_errant = describe_errant(target, errant) if errant else None
+        findings: list[Text | None] = [marked, filtered, status.backup, lost, why_errant]
+        reasons: list[Text] = [*status.blockers, *status.other_readers, *(found for found in findings if found)]
         if doubted := seen.why_doubted(target, status):
             if request.accept_loss:
                 progress.warnings.append(describe_accepted_doubt(target))

@@ -72,8 +72,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     """
     status = poll.current
     if status is None:
-        advice = f". {describe_refill(endpoint)}" if poll.refused and not poll.run_by_others else ""
-        yield f"cannot be polled: {poll.error}{advice}" if poll.failed else _why_silent(poll, "is not responding")
+        yield _describe_failed_poll(endpoint, poll) if poll.failed else _why_silent(poll, "is not responding")
         return
     if status.is_drained:
         yield describe_drained(endpoint)
@@ -99,13 +98,28 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if lost := why_not_replica(endpoint, status, state):
         yield lost
         return
+    yield from _problems_as_replica(endpoint, status, poll.unused_domains.deleted, state, server_id)
+
+
+def _describe_failed_poll(endpoint: Address, poll: LastPoll) -> str:
+    may_have_lost_data = poll.refused and not poll.run_by_others
+    advice = f". {describe_refill(endpoint)}" if may_have_lost_data else ""
+    return f"cannot be polled: {poll.error}{advice}"
+
+
+def _problems_as_replica(
+    endpoint: Address, status: PolledServer, deleted_domains: Collection[int], state: LogState, server_id: int
+) -> Iterator[Text]:
+    """Yield why a server that could be a replica may not reach exactly the log's transactions.
+    `deleted_domains`: the log's MariaDB domains that the server does not know, and that a source has deleted.
+    """
     log_gtids = state.executed
     errant = "" if log_gtids is None else compare(status.gtids, state).describe_errant()
     # Do not advise a server with errant transactions to rejoin, which would be refused.
     if status.upstream is not None or (not errant and log_gtids is not None and unapplied_gtids(status, log_gtids)):
         yield from _replication_problems(endpoint, status, state, server_id)
-    if status.upstream is not None and poll.unused_domains.deleted:
-        yield _describe_deleted_domains(poll.unused_domains.deleted, state)
+    if status.upstream is not None and deleted_domains:
+        yield _describe_deleted_domains(deleted_domains, state)
     if status.access.mode is AccessMode.READ_WRITE:
         yield WRITABLE
     if errant:
