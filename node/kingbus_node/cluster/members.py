@@ -15,6 +15,7 @@ from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waiting_message
 from kingbus_node.raft.pace import Slowness
+from kingbus_node.util.suggestions import suggest
 
 MemberKind = Literal["voter", "learner", "witness"]
 
@@ -80,61 +81,86 @@ class MemberTable:
         return self._loop.call(self._waiting_for)
 
     def _waiting_for(self, raft: Raft) -> str:
-        links = self._peers.links
-        greetings = self._peers.greetings
+        """Return why this node has no contact with a quorum, and what to do about it.
+
+        A node that the operator manages mostly gets no advice, because the operator makes the changes.
+        """
         data_dir = raft.data_dir
-        configuration = raft.configuration
-        member = configuration.get(raft.address)
-        assigned = self._loop.options.own_cluster
-        if data_dir.is_new and assigned is not None:
-            return waiting_message(assigned)
-        claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)
-        if data_dir.is_new and claimed is not None:
-            return f"this data directory is new: waiting for its cluster's leader; run `kingbus status` on {claimed}"
+        member = raft.configuration.get(raft.address)
         if data_dir.is_new:
-            return (
-                "this data directory is new: add this node with `kingbus members add`, or bootstrap with `kingbus init`"
-            )
-        retired = {incarnation for hello in greetings.values() for incarnation in hello.history.retired if incarnation}
-        if data_dir.identity.outdated and retired and (member is None or member.incarnation in retired):
-            text = "this node was removed from its cluster, or replaced"
-            return text if assigned is not None else f"{text}. Stop it, or run `kingbus members add` on a member"
+            return self._describe_new_directory()
         if data_dir.identity.outdated:
+            return self._describe_outdated_directory(member)
+        if member is None:
+            return self._describe_non_member(raft)
+        if not data_dir.admitted or member.role is not MemberRole.VOTER:
+            return "this node is not a voter yet, and is waiting for the leader to send it the log"
+        return self._describe_missing_quorum(raft)
+
+    @property
+    def _is_managed_by_operator(self) -> bool:
+        return self._loop.options.own_cluster is not None
+
+    def _describe_new_directory(self) -> str:
+        assigned = self._loop.options.own_cluster
+        if assigned is not None:
+            return waiting_message(assigned)
+        text = "this data directory is new"
+        for greeting in self._peers.greetings.values():
+            if greeting.cluster:  # that node's cluster lists this one as a member
+                return f"{text}: waiting for its cluster's leader; run {suggest('status')} on {greeting.name}"
+        return f"{text}: add this node with {suggest('members add')}, or bootstrap with {suggest('init')}"
+
+    def _describe_outdated_directory(self, member: Member | None) -> str:
+        """Describe a directory that the cluster no longer accepts. `member` is this node, if its own log lists it."""
+        greetings = self._peers.greetings.values()
+        retired = {incarnation for hello in greetings for incarnation in hello.history.retired if incarnation}
+        add = suggest("members add")
+        if retired and (member is None or member.incarnation in retired):
+            text = "this node was removed from its cluster, or replaced"
+            advice = f"Stop it, or run {add} on a member"
+        else:
             text = (
                 "this data directory is an old copy, or this node was removed from its cluster. It cannot vote, and is "
                 "waiting for a leader to send it the log"
             )
-            if assigned is not None:
-                return text
-            return (
-                f"{text}. If it was removed, run `kingbus members add`. If no other node has the log, run "
-                "`kingbus init --force-new-cluster`"
-            )
-        if member is None and not data_dir.admitted and greetings:
-            return "this node is waiting for the log from the leader. If it is not a member, run `kingbus members add`"
-        if member is None and assigned is not None:
-            return f"this node is not a member of its data directory's cluster {data_dir.identity.cluster}"
-        if member is None:
-            return (
-                f"this node ({raft.address}) is not a member of its data directory's cluster "
-                f"{data_dir.identity.cluster}. If the directory is a copy of another node's, empty it. If the address "
-                "has changed, restore raft.advertise or run `kingbus members add`. If no other node is left, run "
-                "`kingbus init --force-new-cluster`"
-            )
-        if not data_dir.admitted or member.role is not MemberRole.VOTER:
-            return "this node is not a voter yet, and is waiting for the leader to send it the log"
-        voters = configuration.voters
-        others = [voter for voter in voters if voter != raft.address]
-        unreachable = [self.name_of(voter) for voter in others if voter not in links]
-        empty = [self.name_of(voter) for voter in others if voter in greetings and not greetings[voter].cluster]
-        text = f"a quorum needs {configuration.quorum} of {len(voters)} voters"
-        text += f"; unreachable (no data is lost if they return): {', '.join(unreachable)}" if unreachable else ""
-        text += f"; cannot vote with an empty data directory: {', '.join(empty)}" if empty else ""
-        if len(voters) - len(empty) >= configuration.quorum or assigned is not None:
-            return text
+            force = suggest("init --force-new-cluster")
+            advice = f"If it was removed, run {add}. If no other node has the log, run {force}"
+        return text if self._is_managed_by_operator else f"{text}. {advice}"
+
+    def _describe_non_member(self, raft: Raft) -> str:
+        """Describe a node that has a log, but is not in the configuration of that log."""
+        cluster = raft.data_dir.identity.cluster
+        add = suggest("members add")
+        if not raft.data_dir.admitted and self._peers.greetings:
+            return f"this node is waiting for the log from the leader. If it is not a member, run {add}"
+        if self._is_managed_by_operator:
+            return f"this node is not a member of its data directory's cluster {cluster}"
         return (
-            f"{text}. Restart those nodes with their old data. If that is permanently lost, run `kingbus init "
-            "--force-new-cluster` on the node with the most recent log; entries that only they held are lost"
+            f"this node ({raft.address}) is not a member of its data directory's cluster {cluster}. If the directory "
+            f"is a copy of another node's, empty it. If the address has changed, restore raft.advertise or run {add}. "
+            f"If no other node is left, run {suggest('init --force-new-cluster')}"
+        )
+
+    def _describe_missing_quorum(self, raft: Raft) -> str:
+        """Name the voters that cannot vote, as this voter sees them."""
+        greetings = self._peers.greetings
+        quorum = raft.configuration.quorum
+        voters = raft.configuration.voters
+        others = [voter for voter in voters if voter != raft.address]
+        unreachable = [self.name_of(voter) for voter in others if voter not in self._peers.links]
+        empty = [self.name_of(voter) for voter in others if voter in greetings and not greetings[voter].cluster]
+        text = f"a quorum needs {quorum} of {len(voters)} voters"
+        if unreachable:
+            text += f"; unreachable (no data is lost if they return): {', '.join(unreachable)}"
+        if empty:
+            text += f"; cannot vote with an empty data directory: {', '.join(empty)}"
+        if len(voters) - len(empty) >= quorum or self._is_managed_by_operator:
+            return text
+        force = suggest("init --force-new-cluster")
+        return (
+            f"{text}. Restart those nodes with their old data. If that is permanently lost, run {force} on the node "
+            "with the most recent log; entries that only they held are lost"
         )
 
     @property

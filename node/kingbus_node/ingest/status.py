@@ -25,36 +25,66 @@ from kingbus_node.util.units import format_duration, format_size
 
 def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
-    is_allowed = state.metadata.settings.configured.get("semi_sync") is True
-    others = state.metadata.other_acknowledgers if is_allowed and not status.semi_sync else 0
-    wanted = state.metadata.semi_sync and is_allowed and not others
-    connected = status.state is SourceState.CONNECTED
-    commits = status.commits or CommitProgress()
-    ack_seconds = commits.seconds if commits.waits_for is WaitsFor.ACKNOWLEDGEMENT else 0.0
+    # The reader runs only on the leader. Elsewhere, `current` has the defaults, which all mean that nothing is known.
+    current = status if is_leader else SourceStatus(status.state, status.endpoint)
+    other_acknowledgers = _other_acknowledgers(status, state)
     return Source(
         endpoint=str(status.endpoint),
         state=_source_state(status, state, is_leader=is_leader),
-        error=status.error if is_leader else None,
-        semi_sync=status.semi_sync and is_leader,
-        lag_seconds=status.lag_seconds if is_leader else None,
+        error=current.error,
+        semi_sync=current.semi_sync,
+        lag_seconds=current.lag_seconds,
         file=None if state.file is None else state.file.source_name,
         position=None if state.file is None else state.file.end_pos,
-        cause=status.cause.value if status.cause and is_leader else None,
+        cause=current.cause.value if current.cause else None,
         version=status.version,
-        missing=status.missing if is_leader else None,
-        waits=status.source_waits if status.semi_sync else not (wanted and connected),
-        clock_ahead=None if status.clock is None or not is_leader else round(time.time() - status.clock, 3),
-        commit_wait_seconds=None if status.commits is None else ack_seconds,
-        commits_wait_for=commits.stall,
-        commit_stall_seconds=None if status.commits is None else commits.seconds if commits.stall else 0.0,
+        missing=current.missing,
+        waits=_waits_as_wanted(status, state),
+        clock_ahead=None if current.clock is None else round(time.time() - current.clock, 3),
+        commit_wait_seconds=_seconds_without_acknowledgement(status.commits),
+        commits_wait_for=None if status.commits is None else status.commits.stall,
+        commit_stall_seconds=_stalled_seconds(status.commits),
         warnings=row_logging_warnings(stored_variables(state.metadata)) + status.group_warnings,
         standby_session=status.has_standby,
-        doubt=status.doubt if is_leader else None,
-        other_acknowledgers=others,
-        acknowledgers_missing=status.acknowledgers_missing if others and is_leader else 0,
-        retention=_retention_view(status.retention) if status.retention and is_leader else None,
-        missing_transactions=status.missing_transactions if is_leader else None,
+        doubt=current.doubt,
+        other_acknowledgers=other_acknowledgers,
+        acknowledgers_missing=current.acknowledgers_missing if other_acknowledgers else 0,
+        retention=_retention_view(current.retention) if current.retention else None,
+        missing_transactions=current.missing_transactions,
     )
+
+
+def _is_semi_sync_allowed(state: LogState) -> bool:
+    return state.metadata.settings.configured.get("semi_sync") is True
+
+
+def _other_acknowledgers(status: SourceStatus, state: LogState) -> int:
+    """Return the number of the source's other semi-sync replicas, if Kingbus leaves the acknowledging to them."""
+    if status.semi_sync or not _is_semi_sync_allowed(state):
+        return 0
+    return state.metadata.other_acknowledgers
+
+
+def _waits_as_wanted(status: SourceStatus, state: LogState) -> bool:
+    """Return False if the source should wait for this cluster's acknowledgements, and is seen not to."""
+    if status.semi_sync:
+        return status.source_waits
+    is_wanted = state.metadata.semi_sync and _is_semi_sync_allowed(state) and not _other_acknowledgers(status, state)
+    return not (is_wanted and status.state is SourceState.CONNECTED)
+
+
+def _seconds_without_acknowledgement(commits: CommitProgress | None) -> float | None:
+    """Return how long the source's commits have waited for an acknowledgement, or None if that is unknown."""
+    if commits is None:
+        return None
+    return commits.seconds if commits.waits_for is WaitsFor.ACKNOWLEDGEMENT else 0.0
+
+
+def _stalled_seconds(commits: CommitProgress | None) -> float | None:
+    """Return how long the source's commits have been stalled for any cause, or None if that is unknown."""
+    if commits is None:
+        return None
+    return commits.seconds if commits.stall else 0.0
 
 
 def _retention_view(retention: BinlogRetention) -> SourceRetention:

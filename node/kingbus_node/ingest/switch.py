@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -41,6 +41,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
+from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import Message, ProblemError, Text
@@ -227,63 +228,60 @@ class SourceSwitcher:
         wanted = self._settings_after(changes)
         replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
         deleted = deleted_domains(self._log)
-        unlogged = state.unlogged
         started = progressed = runtime.monotonic()
-        before = ""
+        missing_before = ""
         while True:
-            log_gtids = None if reset_log else state.executed
-            try:
-                result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged)
-            except OwnReplica:
-                if state.metadata.by_position and not reset_log:  # the usual advice would cost it its position
-                    raise CommandRejected(f"a change of server needs GTIDs. {HOW_TO_TURN_GTIDS_ON}") from None
-                raise
+            result = _preflight(wanted, replica, state, deleted, reset_log=reset_log)
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if filtered := find_filtered(self._log.state.metadata, result.info.identity):
                 raise CommandRejected(Message(f"{result.endpoint} ", filtered.describe("Switch to another server")))
-            if (
-                not reset_log
-                and state.file is not None
-                and (state.metadata.by_position or result.info.gtid_mode != GTIDS_ON)
-            ):
+            if not reset_log and _continues_by_position(state, result):
                 refuse_other_server(state, result.info)
                 return replace(result, missing="")  # the dump compares the server's binlog with the log
             if not force:
                 self._refuse_own_replica(result)
-            if result.missing != before:
-                before = result.missing
+            if result.missing != missing_before:
+                missing_before = result.missing
                 progressed = runtime.monotonic()
             if result.purged and not accept_purged:
                 raise CommandRejected(
-                    f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
-                    "Switch to a server that still has them, or skip them with --accept-purged; replicas that lack "
-                    "them are then refused",
+                    f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged})",
+                    advice="Switch to a server that still has them, or skip them with --accept-purged; replicas that "
+                    "lack them are then refused",
                     missing=result.purged,
                 )
-            if not result.missing or force:
-                if result.missing:
-                    logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.missing)
+            if not result.missing:
+                return result
+            if force:
+                logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.missing)
                 return result
             now = runtime.monotonic()
             if now - progressed >= STALL_TIMEOUT or now - started >= CATCH_UP_TIMEOUT:
-                if gtid := check_gtid_reuse(self._log, wanted, result):
-                    raise CommandRejected(
-                        f"{result.endpoint} lacks {result.missing}, and has reused {gtid} for a different transaction: "
-                        "it was written to after a restore, so the missing transactions cannot be replayed to it. "
-                        "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
-                        missing=result.missing,
-                    )
-                if state.metadata.awaits_source:
-                    raise self._lacks_archived(result)
-                at = f"It is at {result.position}. " if result.position else ""
-                raise CommandRejected(
-                    f"{result.endpoint} lacks {result.missing}, which the log holds. {at}Let it catch up. If it was "
-                    "restored and has had no writes since, replay the transactions from Kingbus "
-                    "(docs/tasks/replay-missing-transactions.md). With --force, the new source never gets them, "
-                    "while replicas keep them",
-                    missing=result.missing,
-                )
+                raise self._has_not_caught_up(wanted, state, result)
             runtime.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
+
+    def _has_not_caught_up(self, wanted: SourceSettings, state: LogState, result: Preflight) -> CommandRejected:
+        """Return the rejection of a server that still lacks transactions of the log. Asks it whether it has reused
+        their GTIDs, because the advice depends on that.
+        """
+        lacks = f"{result.endpoint} lacks {result.missing}"
+        if gtid := check_gtid_reuse(self._log, wanted, result):
+            return CommandRejected(
+                f"{lacks}, and has reused {gtid} for a different transaction",
+                cause="it was written to after a restore, so the missing transactions cannot be replayed to it",
+                advice="Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
+                missing=result.missing,
+            )
+        if state.metadata.awaits_source:
+            return self._lacks_archived(result)
+        at = f". It is at {result.position}" if result.position else ""
+        return CommandRejected(
+            f"{lacks}, which the log holds{at}",
+            advice="Let it catch up. If it was restored and has had no writes since, replay the transactions from "
+            "Kingbus (docs/tasks/replay-missing-transactions.md). With --force, the new source never gets them, "
+            "while replicas keep them",
+            missing=result.missing,
+        )
 
     def _refuse_own_replica(self, result: Preflight) -> None:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this
@@ -300,6 +298,24 @@ class SourceSwitcher:
                     ", or switch with --force",
                 )
                 raise CommandRejected(f"{result.endpoint} {OWN_REPLICA}", advice=advice)
+
+
+def _preflight(
+    wanted: SourceSettings, replica: ReplicaIdentity, state: LogState, deleted: Collection[int], *, reset_log: bool
+) -> Preflight:
+    """Compare the new source with the log in `state`, or with an empty one if the log is to be reset."""
+    log_gtids = None if reset_log else state.executed
+    try:
+        return run_preflight(wanted, replica, state.flavor, log_gtids, deleted, state.unlogged)
+    except OwnReplica:
+        if state.metadata.by_position and not reset_log:  # the usual advice would cost it its position
+            raise CommandRejected("a change of server needs GTIDs", advice=HOW_TO_TURN_GTIDS_ON) from None
+        raise
+
+
+def _continues_by_position(state: LogState, result: Preflight) -> bool:
+    """Return whether the log can only be continued by file and position, because it or the server lacks GTIDs."""
+    return state.file is not None and (state.metadata.by_position or result.info.gtid_mode != GTIDS_ON)
 
 
 @contextlib.contextmanager

@@ -49,7 +49,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
     """
     text = error.text
     if error.code in _TRANSIENT_ERRORS:
-        return Disconnected(f"the source ended the dump: {error}")
+        return Disconnected("the source ended the dump", cause=error)
     if "anonymous transaction" in text:
         return Refused(f"{ANONYMOUS_WHILE_ON}. Source error: {error}", code=error.code)
     if "Cannot replicate GTID-transaction" in text:
@@ -59,26 +59,39 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
             code=error.code,
         )
     if error.code != ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG:
-        return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
-    if by_position:
-        if "Could not find first log file name" in text:
-            return PositionGone(f"the source no longer has the binlog file in which the log ends: {error}")
-        if any(part in text for part in ("position > file size", "impossible position")):
-            return Diverged(
-                "the source's binlog file is shorter than the copy in the log: the source was reset, or lost its "
-                f"newest transactions in a crash. Source error: {error}",
-                code=error.code,
-            )
-        if any(part in text for part in ("bogus data", "exceeded max_allowed_packet", "truncated in the middle")):
-            return Diverged(
-                "the source's binlog file has different event boundaries than the copy in the log: the source may "
-                f"have been reset or restored from a backup. Source error: {error}",
-                code=error.code,
-            )
+        return Refused("the source refuses to send its binlog", cause=error, code=error.code)
+    if by_position and (wrong_position := _classify_wrong_position(error)) is not None:
+        return wrong_position
+    return _classify_binlog_error(error, purged)
+
+
+def _classify_wrong_position(error: DumpError) -> ServerError | None:
+    """Classify an error 1236 that says that the source lacks the requested file or position. None for any other."""
+    text = error.text
     if "Could not find first log file name" in text:
-        return Refused(f"the source does not have the file that source.start names: {error}", code=error.code)
+        return PositionGone("the source no longer has the binlog file in which the log ends", cause=error)
+    if any(part in text for part in ("position > file size", "impossible position")):
+        return Diverged(
+            "the source's binlog file is shorter than the copy in the log: the source was reset, or lost its "
+            f"newest transactions in a crash. Source error: {error}",
+            code=error.code,
+        )
+    if any(part in text for part in ("bogus data", "exceeded max_allowed_packet", "truncated in the middle")):
+        return Diverged(
+            "the source's binlog file has different event boundaries than the copy in the log: the source may "
+            f"have been reset or restored from a backup. Source error: {error}",
+            code=error.code,
+        )
+    return None
+
+
+def _classify_binlog_error(error: DumpError, purged: str) -> Refused:
+    """Classify an error 1236 that means the same however the dump was requested. For `purged`, see `classify`."""
+    text = error.text
+    if "Could not find first log file name" in text:
+        return Refused("the source does not have the file that source.start names", cause=error, code=error.code)
     if "more GTIDs than the" in text or "is not in the master's binlog" in text:
-        return Diverged(f"the source lacks transactions that are in the log: {error}", code=error.code)
+        return Diverged("the source lacks transactions that are in the log", cause=error, code=error.code)
     if "purged" in text:
         found = _MISSING.search(text)
         missing = (found[1] if found else purged) or None
@@ -95,7 +108,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
             f"unique. Source error: {error}",
             code=error.code,
         )
-    return Refused(f"the source cannot send its binlog: {error}", code=error.code)
+    return Refused("the source cannot send its binlog", cause=error, code=error.code)
 
 
 def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, has_failover: bool = False) -> str:

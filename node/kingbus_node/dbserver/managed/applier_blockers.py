@@ -56,7 +56,7 @@ class _Transaction:
 
 @dataclass(frozen=True, slots=True)
 class _Sighting:
-    """A server whose applier waits for a lock."""
+    """A replica's sessions and open transactions at one moment."""
 
     at: float  # as `time.monotonic`
     executed: ExecutedSet
@@ -64,9 +64,23 @@ class _Sighting:
     transactions: dict[int, _Transaction]  # by session
 
     @property
+    def appliers(self) -> list[ServerSession]:
+        return [session for session in self.sessions.values() if session.user == _APPLIER]
+
+    @property
+    def waiting_for_table(self) -> list[int]:
+        """The IDs of the applier's sessions that wait for a metadata lock, a table lock or a flush."""
+        return [session.id for session in self.appliers if _WAITING.match(session.state)]
+
+    @property
+    def is_waiting_for_row(self) -> bool:
+        """Whether one of the applier's transactions waits for one of InnoDB's locks."""
+        return any(self.transactions[one.id].is_waiting for one in self.appliers if one.id in self.transactions)
+
+    @property
     def changed_rows(self) -> int:
         """The rows that the applier's open transactions have changed."""
-        appliers = {session.id for session in self.sessions.values() if session.user == _APPLIER}
+        appliers = {session.id for session in self.appliers}
         return sum(one.changed_rows for session, one in self.transactions.items() if session in appliers)
 
 
@@ -82,24 +96,28 @@ class ApplierWatch:
         queries = self._server.queries
         sessions = {session.id: session for session in read_sessions(queries)}
         now = _Sighting(runtime.monotonic(), executed, sessions, _read_transactions(queries))
-        appliers = [session for session in sessions.values() if session.user == _APPLIER]
-        for_table = [one.id for one in appliers if _WAITING.match(one.state)]
-        if not for_table and not any(
-            now.transactions[one.id].is_waiting for one in appliers if one.id in now.transactions
-        ):
+        waits_for_table = bool(now.waiting_for_table)
+        if not waits_for_table and not now.is_waiting_for_row:
             self._first = None
             return None
+        # The wait begins anew whenever the applier has made progress.
         if self._first is None or self._first.executed != executed:
             self._first = now
-        if not for_table and now.changed_rows != self._first.changed_rows:
+        if not waits_for_table and now.changed_rows != self._first.changed_rows:
             self._first = now
         if now.at - self._first.at < _PATIENCE:
             return None
-        holders = _read_lock_holders(queries, for_table)
-        if is_certain := any(holders.values()):
-            found = [one for one in sessions.values() if holders.get(one.id) and one not in appliers]
+        return self._identify(self._first, now)
+
+    def _identify(self, first: _Sighting, now: _Sighting) -> Blockers | None:
+        """Return the holders of the lock that the applier has awaited since `first`, or else the likeliest ones."""
+        waiters = now.waiting_for_table
+        holders = _read_lock_holders(self._server.queries, waiters)
+        is_certain = any(holders.values())
+        if is_certain:
+            found = [one for one in now.sessions.values() if holders.get(one.id) and one.user != _APPLIER]
         else:
-            found = self._suspects(self._first, now, holders or sessions, waits_for_table=bool(for_table))
+            found = self._suspects(first, now, holders or now.sessions, waits_for_table=bool(waiters))
         return Blockers(found, is_certain) if found else None
 
     def end(self, blockers: Blockers, deadline: float) -> list[ServerSession]:
