@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -22,6 +22,10 @@ from kingbus_node.dbserver.comparison.base import LogGtids
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.store.entry import HEADER_SIZE, Entry, Kind, Meta, decode
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
+
+_VERIFY_ADVICE: Final = Message("run ", suggest("archive verify"))
 
 
 class Arrival(NamedTuple):
@@ -47,7 +51,7 @@ def find_arrival(catalog: ArchiveCatalog, gtids: ExecutedSet, first: int, last: 
                 return Arrival(end)
             holder = (obj, entries) if opened >= obj.first else _download(catalog, opened)
             return _arrival_in(*holder, opened, gtids, end, arrival_time(obj, header.index) / 1000)
-    raise ObjectError(f"cannot find {gtids} in the archive: run `kingbus archive verify`")
+    raise ObjectError(f"cannot find {gtids} in the archive", advice=_VERIFY_ADVICE)
 
 
 def _arrival_in(
@@ -82,7 +86,7 @@ def _transactions(entry: Entry, end: int) -> Iterator[tuple[bytes, int]]:
 
 def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, bytes]:
     if (found := catalog.entries(index)) is None:
-        raise ObjectError(f"no object holds entry {index}, so the archive is incomplete: run `kingbus archive verify`")
+        raise ObjectError(f"no object holds entry {index}, so the archive is incomplete", advice=_VERIFY_ADVICE)
     return found
 
 

@@ -39,6 +39,8 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most; a clone's part ends with its packet
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
@@ -154,7 +156,9 @@ class BackupStore:
 
     def get(self, backup_id: str) -> Backup:
         """Read a manifest. Raises NoObjectError if there is no such backup."""
-        missing = NoObjectError(f"there is no backup {backup_id} in {self._bucket.url}: see `kingbus backup list`")
+        missing = NoObjectError(
+            f"there is no backup {backup_id} in {self._bucket.url}", advice=Message("see ", suggest("backup list"))
+        )
         if not is_backup_id(backup_id):
             raise missing
         name = manifest_name(backup_id)
@@ -316,7 +320,7 @@ class BackupStore:
             for _, data in self._in_parallel(partial(self.download, name) for name in names):
                 yield data
         except NoObjectError as error:
-            raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
+            raise ObjectError(f"backup {backup.id} is incomplete", cause=error) from error
 
     def upload(self, name: str, about: dict[str, object], body: bytes | memoryview) -> int:
         """Store one object, and return its stored size."""

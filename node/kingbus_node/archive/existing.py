@@ -44,7 +44,7 @@ class ExistingArchives(Background):
             return ""
         return (
             f"this node's data directory is empty, and {self._settings.url} already holds binlogs: add this node "
-            "from a member of its cluster, or run `kingbus init --from-archive` if all nodes are lost"
+            f"from a member of its cluster, or run {suggest('init --from-archive')} if all nodes are lost"
         )
 
     def warnings(self) -> list[str]:

@@ -25,7 +25,7 @@ class FileIndex:
             try:
                 self._read(self._end_of(wanted))
             except (StoreError, OSError) as error:
-                raise RetryLaterError(f"cannot read binlogs from the archive: {error}") from error
+                raise RetryLaterError("cannot read binlogs from the archive", cause=error) from error
         return self._known.get(wanted)
 
     def _end_of(self, wanted: int | str) -> int:

@@ -17,7 +17,8 @@ from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.metadata import Part
 from kingbus_node.store.state import LogState
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 
 class NoArchiveError(RestoreError):
@@ -58,8 +59,25 @@ class _Archive(NamedTuple):
         return ours is not None and theirs is not None and ours.flavor is theirs.flavor and ours.covers(theirs)
 
 
+class _Survey(NamedTuple):
+    """What the directories at a URL have turned out to be. The mappings go by the name of the archive."""
+
+    readable: dict[str, _Archive]
+    cold: dict[str, ColdObjectError]  # those whose newest object is in cold storage
+    damage: ObjectError | None  # the first unreadable newest object of an archive that may be the wanted one
+
+    def narrowed_to(self, cluster: str) -> _Survey:
+        """Return only the archives that a cluster writes, or all if it writes none of them or is unknown ('')."""
+        own = {name: archive for name, archive in self.readable.items() if archive.cluster == cluster}
+        return _Survey(own, {}, None) if cluster and own else self
+
+
 def open_archive(
-    settings: ArchiveSettings, name: str | None = None, own_cluster: Callable[[], str] = str, *, latest: bool = False
+    settings: ArchiveSettings,
+    name: str | None = None,
+    own_cluster: Callable[[], str] | None = None,
+    *,
+    latest: bool = False,
 ) -> ArchiveCatalog:
     """Open the archive called `name`, or else that of the own cluster, or else the only one at ``archive.url`` that no
     later archive supersedes. `own_cluster` returns a cluster id or '', and is called only if there are several. With
@@ -69,54 +87,85 @@ def open_archive(
         raise RestoreError("archive.url is not set in this configuration: see docs/tasks/set-up-the-archive.md")
     bucket = PatientBucket(settings)
     keys = Keys.read(settings.encryption.key_file)
-    found: dict[str, _Archive] = {}
-    cold: dict[str, ColdObjectError] = {}
-    damage: ObjectError | None = None
     directories = bucket.directories() if name is None or latest else [name]
     catalogs = {part_name: ArchiveCatalog(bucket, keys, [Part(part_name, 1)]) for part_name in directories}
-    for part_name, catalog in catalogs.items():
+    survey = _survey(catalogs, name)
+    if name is None and len(catalogs) > 1 and own_cluster is not None:
+        survey = survey.narrowed_to(own_cluster())
+    _refuse_damaged(survey)
+    _refuse_cold(survey, name, catalogs)
+    choices = _choices(survey.readable, name)
+    if name is None and len(choices) == 1:
+        name = choices[0]
+    if name is None or name not in choices:
+        raise _no_choice({item: survey.readable[item] for item in choices}, name, bucket.url, latest=latest)
+    return ArchiveCatalog(bucket, keys, survey.readable[name].parts, catalogs.values())
+
+
+def _survey(catalogs: Mapping[str, ArchiveCatalog], wanted: str | None) -> _Survey:
+    """Read the newest object of each archive. A directory without objects is left out."""
+    readable: dict[str, _Archive] = {}
+    cold: dict[str, ColdObjectError] = {}
+    damage: ObjectError | None = None
+    for name, catalog in catalogs.items():
         try:
-            if (item := _inspect(catalog)) is not None:
-                found[part_name] = item
+            if (archive := _inspect(catalog)) is not None:
+                readable[name] = archive
         except ColdObjectError as error:
-            cold[part_name] = error
+            cold[name] = error
         except ObjectError as error:
-            if name in (None, part_name):
-                damage = damage or error
-    cluster = own_cluster() if name is None and len(catalogs) > 1 else ""
-    if cluster and (own := {part_name: item for part_name, item in found.items() if item.cluster == cluster}):
-        found = own
-        cold = {}
-        damage = None
-    if damage is not None:
-        advice = ". Use --archive to choose another archive" if found else ""
-        raise RestoreError(damage.with_advice + advice) from damage
-    continued = {part.name for item in found.values() for part in item.parts[:-1]}
-    for part_name, cold_error in cold.items():
-        if part_name == name or (name is None and part_name not in continued):
-            if not found:
-                raise ColdArchiveError(str(cold_error), catalogs[part_name]) from cold_error
-            others = "".join(f", or choose --archive {shell_words(item)}" for item in found)
-            raise RestoreError(f"{cold_error}{others}") from cold_error
-    names = _latest(found)
-    if name is None:  # a cluster that never reached its source leaves an archive without binlogs
-        names = [item for item in names if found[item].end.file is not None] or names
-    if name is None and len(names) == 1:
-        name = names[0]
-    if name is None or name not in names:
-        ends = (
-            f"{item} up to {format_time(max((at for _, at in found[item].newest.times), default=0))}" for item in names
+            if damage is None and wanted in (None, name):
+                damage = error
+    return _Survey(readable, cold, damage)
+
+
+def _refuse_damaged(survey: _Survey) -> None:
+    """Raise RestoreError if the wanted archive may be one whose newest object cannot be read."""
+    if survey.damage is not None:
+        advice = "Use --archive to choose another archive" if survey.readable else ""
+        raise RestoreError(survey.damage.with_advice, advice=advice) from survey.damage
+
+
+def _refuse_cold(survey: _Survey, wanted: str | None, catalogs: Mapping[str, ArchiveCatalog]) -> None:
+    """Raise RestoreError if the wanted archive may be one whose newest object is in cold storage."""
+    continued = {part.name for archive in survey.readable.values() for part in archive.parts[:-1]}
+    for name, error in survey.cold.items():
+        if name == wanted or (wanted is None and name not in continued):
+            if not survey.readable:
+                raise ColdArchiveError(str(error), catalogs[name]) from error
+            others = "".join(f", or choose --archive {shell_words(other)}" for other in survey.readable)
+            raise RestoreError(Message(error, others)) from error
+
+
+def _choices(readable: Mapping[str, _Archive], wanted: str | None) -> list[str]:
+    """Return the archives that may be opened: those that no other supersedes."""
+    names = _latest(readable)
+    if wanted is not None:
+        return names
+    # A cluster that never reached its source leaves an archive without binlogs.
+    return [name for name in names if readable[name].end.file is not None] or names
+
+
+def _no_choice(choices: Mapping[str, _Archive], wanted: str | None, url: str, *, latest: bool) -> RestoreError:
+    """Return the error for `choices` that lack the `wanted` archive, or without a name, that are not just one."""
+    if wanted is None:
+        expected = "one archive"
+    elif latest:
+        expected = f"an archive {wanted} that is not superseded"
+    else:
+        expected = f"an archive {wanted}"
+    if not choices:
+        advice = Message(
+            "If the archive is new, try again once ",
+            suggest("archive status"),
+            " shows an upload. Otherwise check the prefix in archive.url",
         )
-        wanted = "one archive" if name is None else f"an archive {name}"
-        if name is not None and latest:
-            wanted += " that is not superseded"
-        if not names:
-            raise NoArchiveError(
-                f"expected {wanted} in {bucket.url}, found none. If the archive is new, try again once `kingbus "
-                "archive status` shows an upload. Otherwise check the prefix in archive.url"
-            )
-        raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends)}: choose with --archive")
-    return ArchiveCatalog(bucket, keys, found[name].parts, catalogs.values())
+        return NoArchiveError(f"expected {expected} in {url}, found none", advice=advice)
+    found = []
+    for name, archive in choices.items():
+        last_arrival = max((at for _, at in archive.newest.times), default=0)
+        found.append(f"{name} up to {format_time(last_arrival)}")
+    return RestoreError(f"expected {expected} in {url}, found {', '.join(found)}", advice="choose with --archive")
 
 
 def with_binlogs(catalog: ArchiveCatalog, names: Sequence[str]) -> list[str]:
@@ -141,6 +190,7 @@ def _latest(found: Mapping[str, _Archive]) -> list[str]:
 
 
 def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
+    """Return an archive's parts and its last state; None if it has no objects. Raises StoreError."""
     name = catalog.parts[0].name
     newest = catalog.newest()
     if newest is None:

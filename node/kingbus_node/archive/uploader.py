@@ -35,6 +35,8 @@ from kingbus_node.store.segments import Segment, Segments
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 MAX_OBJECT_BYTES: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
 CHECK_INTERVALS: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
@@ -168,10 +170,12 @@ class Uploader:
             head = self._catalog.bucket.read(name, HEAD_SIZE)
         except NoObjectError as error:
             self._state = None
-            raise GapError(
-                f"the last uploaded object is missing: {error}. Check archive.url. If it is right, run `kingbus leader "
-                "transfer` or restart this node, to upload the binlogs on the disk again"
-            ) from error
+            advice = Message(
+                "Check archive.url. If it is right, run ",
+                suggest("leader transfer"),
+                " or restart this node, to upload the binlogs on the disk again",
+            )
+            raise GapError("the last uploaded object is missing", cause=error, advice=advice) from error
         self._checked = time.monotonic()
         return parse_layout(head, name).end == self.newest.length
 

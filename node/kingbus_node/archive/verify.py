@@ -160,6 +160,27 @@ class Range(NamedTuple):
 
 
 @dataclass(slots=True)
+class _Scan:
+    """Says how far a verification has come in the log.
+
+    :ivar state: the state that the next object must begin with; None at the start, and after a problem or cold objects
+    :ivar since: the start of the restorable range that is open. If there is none, the next binlog file begins one
+    :ivar until: the last point that was verified. It outlasts a problem, to tell what is missing after it
+    """
+
+    state: LogState | None = None
+    since: Point | None = None
+    until: Point | None = None
+
+    def is_past(self, stop: float) -> bool:
+        """Return whether the scan is between two transactions, and after a commit later than a Unix time."""
+        if self.state is None or self.until is None or self.state.open_index is not None:
+            return False
+        # By both clocks: the cluster may have lagged, and a client can set an event's time.
+        return min(self.state.timestamp, self.until.at / 1000) > stop
+
+
+@dataclass(slots=True)
 class Verification:
     """One verification of an archive, with counts of what it has checked so far."""
 
@@ -176,56 +197,79 @@ class Verification:
         """Yield the report's lines in order: restorable ranges, problems and gaps. Read from entry `first` up to the
         first commit after the Unix time `stop`. Raises BucketError.
         """
-        before: LogState | None = None  # None at the start and after a problem
-        since: Point | None = None
-        until: Point | None = None
+        scan = _Scan()
 
         def step(obj: ObjectMetadata) -> int:
-            return _next_entry(obj) if self.skip is None or before is None else self.skip(obj, since is not None)
+            if self.skip is None or scan.state is None:
+                return _next_entry(obj)
+            return self.skip(obj, scan.since is not None)
 
         for found in walk_past_cold(catalog, first, step, self.on_cold):
             if isinstance(found, ColdRun):
-                yield from self._end_range(since, until)
-                yield f"Not checked: {found}"
-                self.cold += found.objects
-                before = since = until = None
-                continue
-            if before and until and not isinstance(found, str) and found[0].first > self.last + 1:
-                before = LogState.from_json(found[0].snapshot)  # `skip` has vouched for the objects in between
-                until = Point(before, max(until.at, min(1000 * before.timestamp, arrival_time(found[0], 0))))
-            state, problem = (None, found) if isinstance(found, str) else _check_next(before, *found)
-            if isinstance(found, str) or state is None:
-                yield from self._end_range(since, until)
-                yield f"Problem: {problem}"
-                self.problems += 1
-                before = since = None
-                continue
-            obj, entries = found
-            if before is None and until is not None:
-                yield _describe_missing(until, Point(LogState.from_json(obj.snapshot), arrival_time(obj, obj.first)))
-            for index, meta in _boundaries(obj, entries):
-                if meta is None:
-                    since = since or _point_before(obj, entries, index)
-                    continue
-                end, start = _around_break(since, _point_before(obj, entries, index), meta)
-                yield from self._end_range(since, end)
-                yield f"Break: at {format_time(arrival_time(obj, index))} {describe_break(meta)}"
-                since = start
-            events = [h.index for _, h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
-            if events or before is None or until is None:
-                until = Point(state, arrival_time(obj, max(events, default=obj.first)))
-            before, until = state, until._replace(state=state)
-            self.read, self.last = self.read + obj.size, obj.last
-            # By both clocks: the cluster may have lagged, and a client can set an event's time.
-            if state.open_index is None and min(state.timestamp, until.at / 1000) > stop:
-                yield from self._end_range(since, until)
+                yield from self._take_cold(scan, found)
+            elif isinstance(found, str):
+                yield from self._take_problem(scan, found)
+            else:
+                yield from self._take_object(scan, *found)
+            if scan.is_past(stop):
+                yield from self._end_range(scan.since, scan.until)
                 return
-        yield from self._end_range(since, until)
-        if before is None and until is not None:
-            yield f"Missing: everything after {until}"
-        elif since is None:
+        yield from self._end_range(scan.since, scan.until)
+        if scan.state is None and scan.until is not None:
+            yield f"Missing: everything after {scan.until}"
+        elif scan.since is None:
             self.problems += 1
             yield "Problem: cannot read the beginning of the newest binlog. Run FLUSH BINARY LOGS and take a new backup"
+
+    def _take_cold(self, scan: _Scan, cold: ColdRun) -> Iterator[str]:
+        """End the open range at objects in cold storage. They count neither as a problem nor as missing."""
+        yield from self._end_range(scan.since, scan.until)
+        yield f"Not checked: {cold}"
+        self.cold += cold.objects
+        scan.state = None
+        scan.since = None
+        scan.until = None
+
+    def _take_problem(self, scan: _Scan, problem: str) -> Iterator[str]:
+        """End the open range at a gap or a damaged object."""
+        yield from self._end_range(scan.since, scan.until)
+        yield f"Problem: {problem}"
+        self.problems += 1
+        scan.state = None
+        scan.since = None
+
+    def _take_object(self, scan: _Scan, obj: ObjectMetadata, entries: bytes) -> Iterator[str]:
+        """Check the entries of one object, and move the scan to its end."""
+        if scan.state is not None and scan.until is not None and obj.first > self.last + 1:
+            scan.state = LogState.from_json(obj.snapshot)  # `skip` has vouched for the objects in between
+            at = min(1000 * scan.state.timestamp, arrival_time(obj, 0))
+            scan.until = Point(scan.state, max(scan.until.at, at))
+        state, problem = _check_next(scan.state, obj, entries)
+        if state is None:
+            yield from self._take_problem(scan, problem)
+            return
+        if scan.state is None and scan.until is not None:  # the first intact object after a problem
+            yield _describe_missing(scan.until, Point(LogState.from_json(obj.snapshot), arrival_time(obj, obj.first)))
+        yield from self._take_boundaries(scan, obj, entries)
+        events = [h.index for _, h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
+        if events or scan.state is None or scan.until is None:
+            scan.until = Point(state, arrival_time(obj, max(events, default=obj.first)))
+        else:  # the object has only metadata, so no later time can be restored
+            scan.until = Point(state, scan.until.at)
+        scan.state = state
+        self.read += obj.size
+        self.last = obj.last
+
+    def _take_boundaries(self, scan: _Scan, obj: ObjectMetadata, entries: bytes) -> Iterator[str]:
+        """Open a range where a binlog file starts in an object, unless one is open, and end it at each break."""
+        for index, meta in _boundaries(obj, entries):
+            if meta is None:
+                scan.since = scan.since or _point_before(obj, entries, index)
+                continue
+            end, start = _around_break(scan.since, _point_before(obj, entries, index), meta)
+            yield from self._end_range(scan.since, end)
+            yield f"Break: at {format_time(arrival_time(obj, index))} {describe_break(meta)}"
+            scan.since = start
 
     def _end_range(self, since: Point | None, until: Point | None) -> Iterator[str]:
         if since is not None and until is not None:
