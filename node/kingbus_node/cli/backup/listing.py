@@ -12,7 +12,9 @@ from kingbus_node.cli.backup.shared import manifest_fields, running
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
-from kingbus_node.cli.output import Format, Report, output_option, show, size, utc
+from kingbus_node.cli.output import Format, Report, output_option, printable, show, size, utc
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
     from kingbus_node.archive.usable_backups import ListedBackup
@@ -39,6 +41,7 @@ def list_(job: JobOptions, form: Format) -> None:
 
 
 def _describe(listed: ListedBackup) -> dict[str, object]:
+    """Return one backup's fields for ``-o json``."""
     from kingbus_node.archive.positions import file_position
     from kingbus_node.archive.verification_records import last_verified
 
@@ -67,7 +70,7 @@ def _report(listed: Sequence[ListedBackup]) -> Report:
         return [item.id, *about, item.state.value, _verified(item), item.problem or f"{utc(since)} to {utc(until)}"]
 
     if not listed:
-        return Report().pairs({"Backups": "none: take one with `kingbus backup create`"})
+        return Report().pairs({"Backups": printable(Message("none: take one with ", suggest("backup create")))})
     return Report().table(("id", "kind", "host", "size", "state", "verified", "restores"), list(map(row, listed)))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -13,6 +12,8 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import all_of, archive_option, node_file_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.util.listing import counted
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.backup.expiry import Expiry
@@ -57,16 +58,17 @@ def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> Non
         result = prune_backups(
             context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"), binlogs=binlogs
         )
-    advice = "" if result.usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
-    message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
-    if result.binlogs is not None and result.binlogs.problem is None:
-        message += f"\n{printable(_describe_expiry(result.binlogs, verb))}"
-        if result.binlogs.advice is not None:
-            message += f"\n{printable(result.binlogs.advice)}"
-    fields = {name: value for name, value in asdict(result).items() if value is not None}
-    print_result({**fields, "dry_run": job.dry_run}, form, message)
-    if result.binlogs is not None and result.binlogs.problem is not None:
-        raise click.ClickException(printable(f"no binlogs were deleted: {result.binlogs.problem}"))
+    expiry = result.binlogs
+    message = f"Backups kept: {result.kept}, usable: {result.usable}."
+    if not result.usable:
+        message += f" Nothing is pruned until one is usable: see {suggest('backup list')}."
+    if expiry is not None and expiry.problem is None:
+        message += f"\n{printable(_describe_expiry(expiry, verb))}"
+        if expiry.advice is not None:
+            message += f"\n{printable(expiry.advice)}"
+    print_result({**result.to_json(), "dry_run": job.dry_run}, form, message)
+    if expiry is not None and expiry.problem is not None:
+        raise click.ClickException(printable(Message("no binlogs were deleted: ", expiry.problem)))
 
 
 def _describe_expiry(expiry: Expiry, verb: str) -> str:

@@ -27,6 +27,8 @@ from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.gtid_text import normalize_gtids
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _DEFAULT_NAME: Final = "transactions.binlog"
 
@@ -37,6 +39,8 @@ class InvalidGtidsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class ExportRequest:
+    """Says which transactions to download, and where to write them."""
+
     gtids: str | None  # None: those that the source lacks
     target: Path | BinaryIO  # a path may name a directory
     overwrite: bool = False
@@ -44,6 +48,8 @@ class ExportRequest:
 
 @dataclass(frozen=True, slots=True)
 class ExportResult:
+    """Says which file was written, with which GTIDs and how many transactions."""
+
     file: str | None  # None for a stream
     gtids: str
     transactions: int
@@ -71,6 +77,7 @@ def export_transactions(context: JobContext, request: ExportRequest) -> ExportRe
 
 
 def _missing_gtids(source: Source) -> str:
+    """Return the GTIDs that the cluster has and the source lacks, as status reports them."""
     if source.missing_transactions and source.missing_transactions.gtids:
         return source.missing_transactions.gtids
     raise OperationError(
@@ -85,7 +92,7 @@ def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
     count = 0
     out.write(BINLOG_MAGIC)
     for file in client.binlogs_from(gtids=str(wanted)):
-        if not str(wanted):
+        if not str(wanted):  # `_copy` takes each GTID out of it, so all have been found
             break
         try:
             if file.gtids is None or wanted.may_be_in(file.gtids):
@@ -105,7 +112,10 @@ def _checked(gtids: str, known: Gtid) -> WantedGtids:
     if not known.executed:
         raise OperationError("the cluster has no transactions with GTIDs: export whole files instead")
     try:
-        wanted = (WantedSet if ":" in known.executed else WantedRanges)(normalize_gtids(gtids))
+        if ":" in known.executed:  # MySQL's GTIDs have colons, and MariaDB's have none
+            wanted = WantedSet(normalize_gtids(gtids))
+        else:
+            wanted = WantedRanges(normalize_gtids(gtids))
     except BinlogError as error:
         raise InvalidGtidsError(str(error)) from error
     if not str(wanted):
@@ -117,8 +127,8 @@ def _checked(gtids: str, known: Gtid) -> WantedGtids:
 
 def _not_found(wanted: WantedGtids) -> OperationError:
     return OperationError(
-        f"the cluster's binlogs do not have all of {wanted}. `kingbus binlogs list` shows what they have: name a part "
-        "of that with --gtids"
+        f"the cluster's binlogs do not have all of {wanted}",
+        advice=Message(suggest("binlogs list"), " shows what they have: name a part of that with --gtids"),
     )
 
 
@@ -130,18 +140,21 @@ def _copy(chunks: Iterable[bytes | EventBlock], wanted: WantedGtids, out: Binary
     is_copying = False
     for event in single_events(chunks):
         if isinstance(event, LargeEvent):
-            out.writelines(event.reader.chunks(event.size) if is_copying else ())
+            if is_copying:
+                out.writelines(event.reader.chunks(event.size))
             continue
-        if event[4] == EventType.FORMAT_DESCRIPTION:
+        event_type = event[4]
+        if event_type == EventType.FORMAT_DESCRIPTION:
             description = event
             has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
-        elif event[4] in BETWEEN_TRANSACTIONS:
+        elif event_type in BETWEEN_TRANSACTIONS:
             is_copying = False
-        elif event[4] in GTID_EVENTS:
+        elif event_type in GTID_EVENTS:
             is_copying = wanted.take(event, has_checksum)
-            if is_copying and not count:
-                out.write(description)
-            count += is_copying
+            if is_copying:
+                if not count:  # the file's FORMAT_DESCRIPTION goes before its first transaction
+                    out.write(description)
+                count += 1
         if is_copying:
             out.write(event)
     return count

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.connection import AdminError
+from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -23,6 +24,8 @@ from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import Suggestion
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
@@ -33,31 +36,31 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
     """
     note = context.observer.note
     try:
-        cluster, status = read_cluster(context.client), context.client.status()
+        cluster = read_cluster(context.client)
+        status = context.client.status()
     except (AdminError, OperationError) as error:
-        raise OperationError(f"cannot choose a server: {str(error).rstrip('.')}. Or name one with --from") from error
+        raise OperationError(
+            "cannot choose a server", cause=_as_clause(error), advice="Or name one with --from"
+        ) from error
     if cluster.by_position:
         note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
         return cluster.source, context.login
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
-    reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
-    # A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
     # A former source keeps that role after it has rejoined, and is a candidate like the others.
     candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role != "source"]
-    known = {found for candidate in candidates for found in resolve(candidate)}
-    others = [address for address in reported if address not in candidates and known.isdisjoint(resolve(address))]
-    for address in [*sorted(others, key=str), *candidates]:
+    server_ids = {replica.server_id for replica in replicas}
+    for address in [*_other_replicas(replicas, candidates), *candidates]:
         # Any user of the cluster can pose as a replica, so a reported address must prove itself to get the password.
         login = context.login if address in candidates else replace(context.login, trusts_server=False)
         try:
             with closing(DbaSession(login, address, context.observer, job=job)) as session:
-                _check_replica(session, cluster, {replica.server_id for replica in replicas})
+                _check_replica(session, cluster, server_ids)
             check(address, login)
         except UnverifiedServerError:
             note(f"Skipping {address}: it asks for your password, but has not proved its identity. Use --from for it.")
         except (OperationError, ServerError) as error:
             context.observer.check_interrupt()
-            note(f"Skipping {address}: {str(error).rstrip('.')}.")
+            note(Message(f"Skipping {address}: ", _as_clause(error), "."))
         else:
             note(f"Backing up the replica {address}.")
             return address, login
@@ -65,15 +68,36 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
     return cluster.source, context.login
 
 
+def _other_replicas(replicas: Iterable[Replica], candidates: Sequence[Address]) -> list[Address]:
+    """Return the addresses of the replicas that report a port and are not among the failover `candidates`.
+
+    A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
+    """
+    reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
+    known = {found for candidate in candidates for found in resolve(candidate)}
+    others = [address for address in reported if address not in candidates and known.isdisjoint(resolve(address))]
+    return sorted(others, key=str)
+
+
+def _as_clause(error: Exception) -> Message:
+    """Return an error's message without the full stop with which a server's own text may end."""
+    parts = list(Message(error).parts)
+    if parts and isinstance(parts[-1], str):
+        parts[-1] = parts[-1].rstrip(".")
+    return Message(*parts)
+
+
 def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:
+    """Refuse a server unless it replicates from the cluster, is known to have all rows, and catches up soon."""
     if read_identity(session).server_id not in server_ids or not replicates_from(session, cluster):
         raise OperationError("it is not replicating from the cluster", Reason.REPLICATION)
     if command := unfinished_command(session):
-        raise OperationError(f"`kingbus {command}` has not finished on it", Reason.UNFINISHED)
+        unfinished = Suggestion(tuple(command.split()))
+        raise OperationError(Message(unfinished, " has not finished on it"), Reason.UNFINISHED)
     if filtered := cluster.find_filtered(session):
-        raise OperationError(f"it {filtered.describe('Use another server')}", Reason.FILTERED)
+        raise OperationError(Message("it ", filtered.describe("Use another server")), Reason.FILTERED)
     if doubt := cluster.find_doubt(session):
-        raise OperationError(f"it {doubt.describe(session.address, cluster.source)}", Reason.DIFFERS)
+        raise OperationError(Message("it ", doubt.describe(session.address, cluster.source)), Reason.DIFFERS)
     goal = cluster.goal(read_data_position(session))  # fixed, so that a busy replica can reach it
     if not session.wait_until(lambda: has_reached(read_data_position(session), goal), _CATCH_UP_WAIT):
         raise OperationError(f"it has not caught up within {_CATCH_UP_WAIT:g} s", Reason.POSITION)

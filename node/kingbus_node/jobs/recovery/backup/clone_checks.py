@@ -17,6 +17,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import wait_until
 
@@ -32,8 +33,10 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
     data. Raises ServerError.
     """
 
-    def refusal(problem: str) -> OperationError:
-        return OperationError(f"cannot clone {address}: {problem}. To take a dump instead, use --method dump")
+    def refusal(problem: Text) -> OperationError:
+        return OperationError(
+            f"cannot clone {address}", cause=problem, advice="To take a dump instead, use --method dump"
+        )
 
     if server.dialect.is_mariadb:
         raise refusal("MariaDB has no clone plugin")
@@ -51,14 +54,17 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
             f"a clone has the encryption keys of {list_some(encrypted)} in the clear, so it needs {missing}"
         )
     if problems:
-        raise refusal("; ".join(problems))
+        raise refusal(Message.join("; ", problems))
     return bool(encrypted)
 
 
-def _setting_problems(variables: Mapping[str, str], address: Address) -> Iterator[str]:
+def _setting_problems(variables: Mapping[str, str], address: Address) -> Iterator[Text]:
+    """Yield each reason why the clone plugin, as it is set up, cannot take a backup."""
     if "clone_buffer_size" not in variables:
         command = suggest("source install-plugin", address, "clone")
-        yield f"the clone plugin is not loaded (run {command} with an administrator's login, also for each candidate)"
+        yield Message(
+            "the clone plugin is not loaded (run ", command, " with an administrator's login, also for each candidate)"
+        )
         return
     if int(variables["clone_buffer_size"]) > MAX_BUFFER:
         yield f"clone_buffer_size is more than {MAX_BUFFER}"
@@ -67,6 +73,7 @@ def _setting_problems(variables: Mapping[str, str], address: Address) -> Iterato
 
 
 def _data_problems(server: Queries) -> Iterator[str]:
+    """Yield each reason why a clone would lack some of the server's data, or could not be restored safely."""
     if tables := _names(
         server,
         "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME, ' (', ENGINE, ')') FROM information_schema.TABLES "

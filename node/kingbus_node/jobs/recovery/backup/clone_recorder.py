@@ -22,6 +22,8 @@ from kingbus_node.jobs.copies.stored_clone import first_part
 from kingbus_node.jobs.recovery.backup.abandoned_clone import replace_abandoned_clone
 from kingbus_node.jobs.recovery.backup.clone_checks import MAX_BUFFER
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import in_thread
 from kingbus_node.wire import clone
 from kingbus_node.wire.clone import Answer, Command, Stage
@@ -62,6 +64,7 @@ class _Link:
             raise Disconnected(f"lost the connection to {self._address}: {error}") from error
 
     def ask(self, command: bytes) -> list[bytes]:
+        """Send a command, and return the packets of its answer."""
         self.send(command)
         space = memoryview(bytearray(_SMALL_PACKET))
         return list(iter(lambda: bytes(self.receive(space)), b""))
@@ -73,9 +76,11 @@ class _Link:
     def receive(self, space: memoryview) -> memoryview:
         """Read a packet into the start of `space`. Return its payload, or nothing at the end of the answer."""
         self._fill(space[:HEADER])
-        if not 0 < (length := int.from_bytes(space[:3], "little")) <= len(space) - HEADER:
+        length = int.from_bytes(space[:3], "little")
+        if not 0 < length <= len(space) - HEADER:
             raise malformed(f"the donor sent a packet of {length} bytes")
-        self._fill(payload := space[HEADER : HEADER + length])
+        payload = space[HEADER : HEADER + length]
+        self._fill(payload)
         if payload[0] == Answer.ERROR:
             raise clone.parse_error(bytes(payload))
         return payload[:0] if payload[0] == Answer.COMPLETE else payload
@@ -91,10 +96,12 @@ class _Link:
 
 
 class CloneRecorder:
-    """One clone of a server. A thread ends it on the server as soon as it could do harm there."""
+    """Records one clone of a server. A thread ends it on the server as soon as it could do harm there."""
 
     def __init__(self, login: Login, address: Address, max_rate: int, max_blocking_time: float) -> None:
-        """`max_rate`: bytes a second, or 0 for no limit."""
+        """`max_rate` is in bytes a second, or 0 for no limit. `max_blocking_time` is the number of seconds for which
+        the clone may hold up other sessions.
+        """
         self._login = login
         self._address = address
         self._max_rate = max_rate
@@ -113,8 +120,13 @@ class CloneRecorder:
 
     def _lost(self, error: Disconnected) -> ContentionError:
         return ContentionError(
-            f"the clone of {self._address} failed: {error}. The server may have stopped, or a failover may have fenced "
-            "it. Check `kingbus status`, and try again"
+            f"the clone of {self._address} failed",
+            cause=error,
+            advice=Message(
+                "The server may have stopped, or a failover may have fenced it. Check ",
+                suggest("status"),
+                ", and try again",
+            ),
         )
 
     def _stopped(self, problem: str) -> OperationError:
@@ -147,12 +159,13 @@ class CloneRecorder:
                 self.check()
                 if isinstance(error, Disconnected):
                     raise self._lost(error) from error
-                raise OperationError(f"the clone of {self._address} failed: {error}") from error
+                raise OperationError(f"the clone of {self._address} failed", cause=error) from error
             finally:
                 self._ended.set()
                 watch.result()
 
     def _receive(self, link: _Link, locator: bytes, *, encrypted: bool) -> Iterator[memoryview]:
+        """Start the copy, and yield the donor's packets, gathered into parts. Acknowledge them where it asks."""
         buffers = Buffers(PART_BYTES + MAX_BUFFER + _SMALL_PACKET)
         part = buffers.get(buffers.size)
         size = 0
@@ -181,6 +194,7 @@ class CloneRecorder:
             yield part[:size]
 
     def _paced(self, parts: Iterator[memoryview]) -> Iterator[memoryview]:
+        """Yield the parts no faster than `max_rate`, and note for how long the store holds each."""
         due = time.monotonic()
         for part in parts:
             self._held_since = time.monotonic()
@@ -195,6 +209,7 @@ class CloneRecorder:
                     time.sleep(due - now)
 
     def _guard(self, server: Queries, connection_id: int) -> None:
+        """Watch the clone, keep any reason to stop it for `check`, and kill its session unless it has completed."""
         try:
             self._watch(server)
         except OperationError as error:
@@ -230,6 +245,8 @@ class CloneRecorder:
 
 
 def _redo_written(server: Queries) -> int:
-    exact, rounded_up = "innodb_redo_log_current_lsn", "innodb_os_log_written"  # the first exists since 8.0.30
+    """Return a counter of the bytes that the server has written to its redo log."""
+    exact = "innodb_redo_log_current_lsn"  # since 8.0.30
+    rounded_up = "innodb_os_log_written"
     status = read_status(server, (exact, rounded_up))
     return int(status.get(exact) or status[rounded_up])

@@ -55,6 +55,8 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.units import format_duration
 
 
@@ -77,6 +79,8 @@ class _Running(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BackupRequest:
+    """Says which server to back up, and how."""
+
     server: Address | None = None  # None for a replica that fits, or else the source
     command: str | None = None  # for bash, whose output is stored instead of a dump. It needs a `server`
     connections: int = 0  # that read the rows of a dump; 0 for the default
@@ -95,6 +99,8 @@ class BackupRequest:
 
 @dataclass(frozen=True, slots=True)
 class BackupResult:
+    """Holds the manifest of a stored backup, and the warnings for the user."""
+
     backup: Backup
     warnings: Sequence[str]
 
@@ -120,7 +126,8 @@ def create_backup(
         try:
             return _attempt_backup(context, request, progress)
         except ContentionError as error:
-            context.observer.note(f"The backup starts again in {format_duration(request.retry_delay)}: {error}")
+            delay = format_duration(request.retry_delay)
+            context.observer.note(Message(f"The backup starts again in {delay}: ", error))
             context.observer.check_interrupt(request.retry_delay)
     return _attempt_backup(context, request, progress)
 
@@ -128,25 +135,25 @@ def create_backup(
 def _attempt_backup(
     context: JobContext, request: BackupRequest, progress: Callable[[Address, int], None]
 ) -> BackupResult:
-    login, catalog, kind = context.login, await_archive(context, request.server), request.kind
+    """Check a server, stream its backup into the archive, and write the manifest. A failure deletes what was stored."""
+    login = context.login
+    catalog = await_archive(context, request.server)
+    kind = request.kind
     # A backup of a named server needs no cluster.
     client = context.client if request.server is None or context.client.url != DEFAULT_URL else None
-
-    def check(server: Address, login: Login) -> None:
-        _check_server(catalog, client, login, server, kind)
-        if kind is BackupKind.DUMP:
-            Dump(login, server)  # checks the account
+    if request.server:
+        address = request.server
+    else:
+        address, login = _choose_server(context, catalog, kind)
+    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, client, login, address, kind)
+    recorder: CloneRecorder | None = None
+    outline = DumpOutline()
 
     def tick() -> None:
         context.observer.check_interrupt()
         if recorder is not None:
             recorder.check()
 
-    assert request.server is not None or kind is not BackupKind.COMMAND
-    job = Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT
-    address, login = (request.server, login) if request.server else choose_server(context, check, job)
-    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, client, login, address, kind)
-    recorder, outline = None, DumpOutline()
     if request.command is not None:
         running = _command(request.command, login, address)
     elif kind is BackupKind.CLONE:
@@ -170,6 +177,7 @@ def _attempt_backup(
             if parts.parts > 1 and outline.unread_at is None:  # a single part is read as quickly
                 outline_parts = store.write_outline(backup_id, outline.encode()).parts
             warnings += [*output.dump.warnings, *output.dump.omissions]
+        # The server may have had transactions that were not archived yet when the backup began.
         is_ahead = not end.metadata.by_position and bool(compare(after.gtids, end).errant())
         backup = Backup(
             id=backup_id,
@@ -197,6 +205,18 @@ def _attempt_backup(
     return BackupResult(backup, warnings)
 
 
+def _choose_server(context: JobContext, catalog: ArchiveCatalog, kind: BackupKind) -> tuple[Address, Login]:
+    """Return a server of the cluster that can be backed up in this way, and the login for it."""
+
+    def check(server: Address, login: Login) -> None:
+        _check_server(catalog, context.client, login, server, kind)
+        if kind is BackupKind.DUMP:
+            Dump(login, server)  # checks the account
+
+    assert kind is not BackupKind.COMMAND  # only the user knows which server a command backs up
+    return choose_server(context, check, Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT)
+
+
 @contextlib.contextmanager
 def _deleted_on_failure(store: BackupStore, backup_id: str) -> Iterator[None]:
     try:
@@ -213,15 +233,8 @@ def _check_server(
     """Raise OperationError unless the archive's binlogs can roll a backup of the server forward."""
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
     by_position = end.metadata.by_position
-    if by_position and kind is BackupKind.CLONE:
-        raise OperationError(
-            "the source has no GTIDs, so nothing would tell where a clone is in the binlogs. Use --method dump"
-        )
-    if by_position and kind is BackupKind.COMMAND:
-        raise OperationError(
-            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
-            "out --command, to take a dump"
-        )
+    if by_position:
+        _require_dump(kind)
     with contextlib.closing(login.connect(address)) as connection:
         dialect = connection.dialect
         is_encrypted = False
@@ -258,6 +271,19 @@ def _check_server(
     return _Checked(end, dialect, identity, filters, warnings, is_encrypted)
 
 
+def _require_dump(kind: BackupKind) -> None:
+    """Refuse any other kind of backup for a source without GTIDs. Only a dump has an exact binlog position."""
+    if kind is BackupKind.CLONE:
+        raise OperationError(
+            "the source has no GTIDs, so nothing would tell where a clone is in the binlogs", advice="Use --method dump"
+        )
+    if kind is BackupKind.COMMAND:
+        raise OperationError(
+            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs",
+            advice="Leave out --command, to take a dump",
+        )
+
+
 def _with_current_marks(end: LogState, client: AdminClient) -> LogState:
     """Return the archive's end with the cluster's list of servers that may lack rows, which can be an upload ahead."""
     with contextlib.suppress(AdminError):
@@ -283,17 +309,18 @@ def check_gtids(
     if gtids.flavor is not end.flavor:
         raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
     if filtered := find_filtered(end.metadata, identity.key):
-        raise OperationError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
-    if (is_replica or not is_writable) and find_doubt(end.metadata, identity.key):
+        raise OperationError(Message(f"{address} ", filtered.describe("Use another server")), Reason.FILTERED)
+    may_be_source = is_writable and not is_replica
+    if not may_be_source and find_doubt(end.metadata, identity.key):
         raise OperationError(
-            f"{address} may lack rows of the source, so it must not be backed up. Use another server. `kingbus status` "
-            "gives the reason and the remedy",
+            f"{address} may lack rows of the source, so it must not be backed up",
             Reason.DIFFERS,
+            advice=Message("Use another server. ", suggest("status"), " gives the reason and the remedy"),
         )
     source = ServerIdentity(end.metadata.source.server_id, end.metadata.source.server_uuid)
     # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
     errant = compare(server.executed, end).errant().written_by(identity.name)
-    if errant and identity.name != source.name and (is_replica or not is_writable):
+    if errant and identity.name != source.name and not may_be_source:
         raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
             "may differ from the source. Use another server, or see docs/reference/backups.md#when-a-dump-fails"
@@ -324,6 +351,7 @@ def _binlog_filters(server: Queries) -> str:
 
 
 def _read_clock(server: Queries) -> float:
+    """Return the server's time, in Unix seconds."""
     # NOW() would be ambiguous in the hour that a change from summer time repeats.
     return int(server.required_value("SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))")) / 1e6
 
@@ -332,6 +360,7 @@ def _read_clock(server: Queries) -> float:
 def _dump(
     catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, request: BackupRequest, outline: DumpOutline
 ) -> Iterator[_Running]:
+    """Start a dump, whose GTIDs are exact. `outline` collects where each object is in it, as it is read."""
     with Dump(
         login,
         address,
@@ -351,6 +380,8 @@ def _dump(
 def _clone(
     catalog: ArchiveCatalog, recorder: CloneRecorder, login: Login, address: Address, *, encrypted: bool
 ) -> Iterator[_Running]:
+    """Start a clone. Its GTIDs lie between those that the server has at its start and at its end."""
+
     def connect() -> contextlib.closing[DbaSession]:
         return contextlib.closing(DbaSession(login, address, job=Job.RECORD_CLONE))
 
@@ -379,6 +410,8 @@ def _clone(
 
 @contextlib.contextmanager
 def _command(command: str, login: Login, address: Address) -> Iterator[_Running]:
+    """Start the user's backup command. Its GTIDs lie between those that the server has before and after it."""
+
     def now() -> _Moment:
         with contextlib.closing(login.connect(address)) as connection:
             return _Moment(read_data_position(connection), _read_clock(connection))
@@ -394,6 +427,7 @@ def _command(command: str, login: Login, address: Address) -> Iterator[_Running]
 
 
 def _counted(chunks: Iterator[bytes | memoryview], progress: Callable[[int], None]) -> Iterator[bytes | memoryview]:
+    """Yield the chunks, and tell `progress` how many bytes they have had so far."""
     total = 0
     for chunk in chunks:
         total += len(chunk)

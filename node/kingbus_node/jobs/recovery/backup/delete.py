@@ -10,6 +10,8 @@ from kingbus_node.archive.usable_backups import ListedBackup
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.recovery.backup.last_backups import find_objection, list_with_parts, lost_period
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +26,8 @@ class Deletion:
 
 def delete_backup(context: JobContext, backup_id: str, show: Callable[[Deletion], None], *, force: bool) -> Deletion:
     """Delete one backup after `show` and a question. Raises OperationError, ConfigError, StoreError and OSError."""
-    show(deletion := _plan(context, backup_id, force=force))
+    deletion = _plan(context, backup_id, force=force)
+    show(deletion)
     if context.dry_run:
         return deletion
     if not context.confirm(f"Delete backup {backup_id}?"):
@@ -36,19 +39,23 @@ def delete_backup(context: JobContext, backup_id: str, show: Callable[[Deletion]
 
 
 def _plan(context: JobContext, backup_id: str, *, force: bool) -> Deletion:
+    """Return what the deletion would mean. Refuse an unknown id, and without `force` a backup that is needed."""
     catalog = context.open_archive()
     listed, parts = list_with_parts(catalog)
     item = next((item for item in listed if item.id == backup_id), None)
     if item is None:
         if backup_id not in parts:
-            missing = f"there is no backup {backup_id} in {catalog.bucket.url}: see `kingbus backup list`"
-            raise OperationError(missing, Reason.BACKUP)
+            raise OperationError(
+                f"there is no backup {backup_id} in {catalog.bucket.url}",
+                Reason.BACKUP,
+                advice=Message("see ", suggest("backup list")),
+            )
         return Deletion(backup_id, None)
     objection = find_objection(catalog, item, listed)
     if objection is not None and not force:
         raise OperationError(
-            f"backup {backup_id} was not deleted, because {objection}. See `kingbus backup list`. To delete it anyway, "
-            "add --force",
+            f"backup {backup_id} was not deleted, because {objection}",
             Reason.BACKUP,
+            advice=Message("See ", suggest("backup list"), ". To delete it anyway, add --force"),
         )
     return Deletion(backup_id, item, objection, lost_period(item, listed))

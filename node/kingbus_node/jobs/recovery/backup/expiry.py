@@ -31,6 +31,7 @@ from kingbus_node.jobs.recovery.backup.schedule import find_archive
 from kingbus_node.retention.disconnected_replicas import MARGIN
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 _GONE_AFTER: Final = 86_400.0  # seconds without an upload, after which a cluster that was replaced counts as gone
@@ -43,8 +44,17 @@ class Expiry:
     objects: int = 0
     before: str | None = None  # the oldest binlog file that is needed
     kept_for: str | None = None  # who needs it
-    problem: str | None = None  # why that is unknown, so that nothing was deleted
-    advice: str | None = None  # how to release the binlogs, if they are kept for longer than --keep suggests
+    problem: Text | None = None  # why that is unknown, so that nothing was deleted
+    advice: Text | None = None  # how to release the binlogs, if they are kept for longer than --keep suggests
+
+    def to_json(self) -> dict[str, object]:
+        return {
+            "objects": self.objects,
+            "before": self.before,
+            "kept_for": self.kept_for,
+            "problem": None if self.problem is None else str(self.problem),
+            "advice": None if self.advice is None else str(self.advice),
+        }
 
 
 class _Need(NamedTuple):
@@ -53,7 +63,7 @@ class _Need(NamedTuple):
     who: str
     file: str | None = None
     start: int = 0  # its first entry
-    advice: str | None = None
+    advice: Text | None = None
 
 
 def expire_binlogs(
@@ -61,7 +71,7 @@ def expire_binlogs(
     catalog: ArchiveCatalog,
     kept: Sequence[ListedBackup],
     unfinished: Collection[str],
-    advice: Mapping[str, str],
+    advice: Mapping[str, Text],
 ) -> Expiry:
     """Delete what precedes the `kept` backups and all readers. `advice` tells, by backup id, how to release the
     binlogs of a backup. Raises StoreError and OSError if a deletion fails.
@@ -69,45 +79,49 @@ def expire_binlogs(
     if unfinished:  # only its manifest will tell where it is
         return Expiry(
             kept_for=f"backup {min(unfinished)}, which is being taken or was killed within a day",
-            advice=f"If it was killed, run {suggest('backup delete', min(unfinished))}, and prune again.",
+            advice=Message("If it was killed, run ", suggest("backup delete", min(unfinished)), ", and prune again."),
         )
     if not any(item.state is BackupState.USABLE for item in kept):
         return Expiry(kept_for="lack of a usable backup")
     try:
-        end, ranges = end_state(catalog), restorable_ranges(catalog)
+        end = end_state(catalog)
+        ranges = restorable_ranges(catalog)
         _check_other_archives(catalog, end)
         needs = [
             _backup_need(catalog, item, ranges)._replace(advice=advice.get(item.id))
             for item in kept
             if item.state is not BackupState.OTHER_ARCHIVE
         ]
-        readers, served = _read_readers(context.client, catalog), context.client.binlogs()
+        readers = _read_readers(context.client, catalog)
+        served = context.client.binlogs()
         needs += (
             _reader_need(catalog, reader, served, end)._replace(advice=_reader_advice(reader)) for reader in readers
         )
-        need = min(needs, key=lambda need: (need.start, need.advice is not None))  # no advice that would free nothing
+        # Among equal needs, one without advice wins: following the other's advice would free nothing.
+        need = min(needs, key=lambda need: (need.start, need.advice is not None))
         # The entry before the file stays too: a node reads the GTIDs that it reports as purged from there.
         if need.file is None or (first := catalog.lookup(need.start - 1)) is None:
             return Expiry(0, need.file, need.who, advice=need.advice)
         if not context.dry_run:
             _stop_serving(context.client, served, need.file)
     except AdminError as error:
-        return Expiry(problem=f"cannot ask the cluster which of them its readers need: {error}")
+        return Expiry(problem=Message("cannot ask the cluster which of them its readers need: ", error))
     except (OperationError, StoreError) as error:
-        return Expiry(problem=str(error))
+        return Expiry(problem=Message(error))
     names = _objects_before(catalog, need.start - 1, first)
     count = sum(1 for _ in names) if context.dry_run else catalog.bucket.remove_all(names)
     return Expiry(count, need.file, need.who, advice=need.advice)
 
 
 def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence[Range]) -> _Need:
+    """Return the oldest binlog file that a restore from a backup reads. `ranges` are the archive's unbroken ones."""
     who = f"backup {listed.id}"
     archives = [part.name for part in catalog.parts]
     if listed.backup is None:
         raise OperationError(f"cannot tell which of them {who} needs: {listed.problem}")
-    least = replace(listed.backup, gtids_after=listed.backup.gtids_before)
+    least = replace(listed.backup, gtids_after=listed.backup.gtids_before)  # with the fewest GTIDs it may have
     rolled = roll_forward(least, ranges, archives)
-    if rolled.state is BackupState.AHEAD:
+    if rolled.state is BackupState.AHEAD:  # the archive has yet to reach it, so it needs only the newest file
         return _need_where(catalog, who, lambda _: True, 1, ranges[-1].until.state.index)
     if rolled.range is None or (end := position_of(catalog, least, rolled.range)) is None:
         return _Need(f"{who}, whose state is {listed.state}")  # its binlogs may only be in cold storage
@@ -125,23 +139,29 @@ def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence
 
 
 def _reader_need(catalog: ArchiveCatalog, reader: Replica, served: Sequence[Binlog], end: LogState) -> _Need:
-    who = f"the {'' if reader.connected else 'disconnected '}reader {reader.id}"
+    """Return the oldest binlog file that a replica or a CDC tool may still ask for.
+
+    A disconnected one may have lost the last `MARGIN` bytes that it was sent, so it needs the files that have those.
+    """
+    who = f"the reader {reader.id}" if reader.connected else f"the disconnected reader {reader.id}"
     if reader.file is None:
         return _Need(f"{who}, whose position is unknown")
     sent = FilePosition(reader.file, reader.position or 0)
-    place, left = sent, 0 if reader.connected else MARGIN - sent.offset
+    place = sent
+    bytes_to_go_back = 0 if reader.connected else MARGIN - sent.offset
     for file in reversed(served):
-        if left <= 0:
+        if bytes_to_go_back <= 0:
             break
-        if file.name != sent.file and sent.reaches(FilePosition(file.name, 0)):
-            place, left = FilePosition(file.name, file.size), left - file.size
+        if file.name != sent.file and sent.reaches(FilePosition(file.name, 0)):  # an earlier file
+            place = FilePosition(file.name, file.size)
+            bytes_to_go_back -= file.size
     return _need_where(catalog, who, lambda state: _is_at_or_before(state, place), 1, end.index)
 
 
-def _reader_advice(reader: Replica) -> str | None:
+def _reader_advice(reader: Replica) -> Message | None:
     if reader.connected:
         return None
-    return f"If that reader will not return, run {suggest('replicas forget', reader.id)}, and prune again."
+    return Message("If that reader will not return, run ", suggest("replicas forget", reader.id), ", and prune again.")
 
 
 def _is_at_or_before(state: LogState, position: FilePosition) -> bool:
@@ -149,7 +169,9 @@ def _is_at_or_before(state: LogState, position: FilePosition) -> bool:
 
 
 def _need_where(catalog: ArchiveCatalog, who: str, has: Callable[[LogState], bool], low: int, high: int) -> _Need:
-    """Return the file in which the last object begins, among the entries `low` to `high`, whose past `who` has."""
+    """Find the last object, among the entries `low` to `high`, before which `who` has all of the log, and return the
+    binlog file in which it begins. `has` tests that for the state at an object's start.
+    """
     found = catalog.last_object(lambda obj: has(LogState.from_json(obj.snapshot)), low, high)
     file = None if found is None else LogState.from_json(found.snapshot).file
     return _Need(who) if file is None else _Need(who, file.name, file.start_index)
@@ -160,7 +182,7 @@ def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]
     status = client.status(disconnected=True)
     if status.silent or not status.quorum or status.leader is None:
         cause = f"{', '.join(status.silent)} did not respond" if status.silent else "the cluster has no leader"
-        raise OperationError(f"{cause}, so some readers may be unknown. See `kingbus status`")
+        raise OperationError(f"{cause}, so some readers may be unknown", advice=Message("See ", suggest("status")))
     url = catalog.bucket.url
     name = catalog.parts[-1].name
     is_there = status.archive is not None and (status.archive.url or "").rstrip("/") == url.rstrip("/")
@@ -169,6 +191,7 @@ def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]
             f"the cluster at {client.url} does not upload to the archive {name} in {url}, so its readers are not the "
             "ones that count. Check --admin and archive.url"
         )
+    # A disconnected reader counts if it has asked for binlogs, unless those are purged already.
     return [one for one in status.replicas if one.connected or ((one.file or one.error) and not one.needs_purged)]
 
 
@@ -177,26 +200,39 @@ def _check_other_archives(catalog: ArchiveCatalog, end: LogState) -> None:
     ours = [part.name for part in catalog.parts]
     others = {name: _part_alone(catalog, name) for name in catalog.bucket.directories() if name != ours[-1]}
     newest = {name: found for name, other in others.items() if (found := other.newest()) is not None}
-    stored = {ours[-1], *(name for name in ours if name in newest)}
+    stored = {ours[-1], *(name for name in ours if name in newest)}  # our parts that still have objects
     for name, last in newest.items():
         theirs = end_state(others[name])
-        parts = theirs.metadata.archive.parts if theirs.metadata.archive else ()
-        if name not in ours and any(part.name in stored for part in parts):
+        if name in ours:
+            _check_earlier_cluster(catalog, ours.index(name), last, theirs, end)
+        elif theirs.metadata.archive and any(part.name in stored for part in theirs.metadata.archive.parts):
             raise OperationError(
-                f"another cluster's archive, {name}, continues these binlogs. If that cluster is gone, delete "
-                f"{catalog.bucket.url}/{name}/"
+                f"another cluster's archive, {name}, continues these binlogs",
+                advice=f"If that cluster is gone, delete {catalog.bucket.url}/{name}/",
             )
-        uploaded = max((at for _, at in last.times), default=0) / 1000 or theirs.timestamp
-        if name in ours and time.time() - uploaded < _GONE_AFTER:
-            raise OperationError(f"the earlier cluster that wrote {name} has uploaded within a day, and may still run")
-        if name in ours and last.last >= catalog.parts[ours.index(name) + 1].first and not _includes(end, theirs):
-            raise OperationError(
-                f"the earlier cluster that wrote {name} went on with transactions of its own. Once it is gone and no "
-                f"backup needs its binlogs, delete {catalog.bucket.url}/{name}/"
-            )
+
+
+def _check_earlier_cluster(
+    catalog: ArchiveCatalog, part: int, newest: ObjectMetadata, theirs: LogState, end: LogState
+) -> None:
+    """Raise OperationError if the cluster that wrote an earlier `part` of this archive may still need its binlogs.
+
+    `newest` is that cluster's last object, and `theirs` the state after it. `end` is the state of this archive.
+    """
+    name = catalog.parts[part].name
+    uploaded = max((at for _, at in newest.times), default=0) / 1000 or theirs.timestamp  # Unix seconds
+    if time.time() - uploaded < _GONE_AFTER:
+        raise OperationError(f"the earlier cluster that wrote {name} has uploaded within a day, and may still run")
+    has_gone_on = newest.last >= catalog.parts[part + 1].first
+    if has_gone_on and not _includes(end, theirs):
+        raise OperationError(
+            f"the earlier cluster that wrote {name} went on with transactions of its own",
+            advice=f"Once it is gone and no backup needs its binlogs, delete {catalog.bucket.url}/{name}/",
+        )
 
 
 def _includes(ours: LogState, theirs: LogState) -> bool:
+    """Return whether our log has all the transactions of another cluster's."""
     if isinstance(position := theirs.position, FilePosition):
         return has_position(ours, position)
     return position is None or (position.flavor is ours.flavor and not compare(position, ours).errant())
@@ -215,7 +251,9 @@ def _objects_before(catalog: ArchiveCatalog, index: int, holder: ObjectMetadata)
     parts = [part for part in catalog.parts if part.first <= index]
     for part in parts:
         firsts = _part_alone(catalog, part.name).starts_after(0)
-        for first in firsts if part is not parts[-1] else takewhile(lambda first: first < holder.first, firsts):
+        if part is parts[-1]:  # it has the holder
+            firsts = takewhile(lambda first: first < holder.first, firsts)
+        for first in firsts:
             yield object_name(part.name, first)
 
 

@@ -12,6 +12,8 @@ from kingbus_node.archive.format import Keys
 from kingbus_node.archive.patient_bucket import PatientBucket
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
@@ -23,11 +25,13 @@ def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
     store = BackupStore(bucket, Keys.read(settings.encryption.key_file))
     try:
         backup = store.get(backup_id)
-    except ColdObjectError as error:
+    except ColdObjectError as error:  # the manifest is cold, so only a listing can name the parts
         raise ThawNeededError(bucket.url, [*find_cold(bucket, store.listed_parts(backup_id)), error.name]) from error
     if backup.kind is BackupKind.CLONE:
         raise OperationError(
-            f"backup {backup_id} is a clone, which no other tool can read. Use `kingbus restore --into`", Reason.BACKUP
+            f"backup {backup_id} is a clone, which no other tool can read",
+            Reason.BACKUP,
+            advice=Message("Use ", suggest("restore --into")),
         )
     if cold := find_cold(bucket, islice(part_names(backup), backup.parts)):
         raise ThawNeededError(bucket.url, cold)

@@ -16,6 +16,8 @@ from kingbus_node.archive.select_archive import NoArchiveError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _WAIT: Final = 60.0  # seconds
@@ -32,7 +34,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
             return catalog
     url = context.archive_config.archive.url
     knows_cluster = server is None or context.knows_cluster  # a backup of a named server needs no cluster
-    is_expected = False
+    is_expected = False  # the cluster has an archive, or may have one
     for waited in polling(_WAIT, _POLL_INTERVAL, context.observer.check_interrupt):
         status: ArchiveStatus | None = None
         if knows_cluster:
@@ -46,17 +48,29 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
         except NoArchiveError as error:
             if not is_expected and waited >= _UNCONFIRMED_WAIT:
                 raise
-            if status is not None and status.parcels:
-                name, option = (f" {context.archive_name}", ", and --archive") if context.archive_name else ("", "")
-                raise OperationError(
-                    f"found no archive{name} in {url}, but the cluster has uploaded binlogs to {status.url}. Check "
-                    f"the prefix in archive.url{option}",
-                    Reason.BACKUP,
-                ) from error
+            if status is not None and status.parcels:  # the number of objects that it has uploaded
+                raise _uploaded_elsewhere(context, status) from error
         if status is not None and status.trouble:
             raise OperationError(f"the cluster cannot upload its first binlog: {status.trouble}", Reason.BACKUP)
         context.observer.note_once(f"There are no binlogs in {url} yet. Waiting for the first upload …")
-    raise OperationError(f"no binlog was uploaded to {url} within {_WAIT:g} s. See `kingbus status`", Reason.BACKUP)
+    raise OperationError(
+        f"no binlog was uploaded to {url} within {_WAIT:g} s", Reason.BACKUP, advice=Message("See ", suggest("status"))
+    )
+
+
+def _uploaded_elsewhere(context: JobContext, status: ArchiveStatus) -> OperationError:
+    """Return the error for a cluster that has an archive, but not where this command looks."""
+    missing = "archive"
+    advice = "Check the prefix in archive.url"
+    if context.archive_name:
+        missing += f" {context.archive_name}"
+        advice += ", and --archive"
+    url = context.archive_config.archive.url
+    return OperationError(
+        f"found no {missing} in {url}, but the cluster has uploaded binlogs to {status.url}",
+        Reason.BACKUP,
+        advice=advice,
+    )
 
 
 def _has_binlog(catalog: ArchiveCatalog) -> bool:

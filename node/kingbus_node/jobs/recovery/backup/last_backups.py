@@ -20,8 +20,11 @@ def list_with_parts(catalog: ArchiveCatalog) -> tuple[list[ListedBackup], Mappin
 
 
 def _with_all_parts(item: ListedBackup, parts: Mapping[str, StoredParts]) -> ListedBackup:
+    """Return the backup, as damaged if it seemed usable but the store has fewer parts than its manifest lists."""
+    if item.state is not BackupState.USABLE:
+        return item
     is_whole = item.backup is not None and item.id in parts and parts[item.id].number >= item.backup.objects
-    return item if is_whole or item.state is not BackupState.USABLE else replace(item, state=BackupState.DAMAGED)
+    return item if is_whole else replace(item, state=BackupState.DAMAGED)
 
 
 def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence[ListedBackup]) -> str | None:
@@ -35,6 +38,7 @@ def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence
         return "no other backup is usable"
     if item.state is not BackupState.USABLE:
         return None
+    # The kinds of those backups whose binlogs reach at least as far as this one's.
     kinds = {other.backup.kind for other in others if other.backup and _last_entry(other) >= _last_entry(item)}
     if not kinds:
         return "no other backup can restore the newest data"

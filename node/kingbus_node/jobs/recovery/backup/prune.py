@@ -14,6 +14,7 @@ from kingbus_node.archive.verification_records import outdated_records
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.recovery.backup.expiry import Expiry, expire_binlogs
 from kingbus_node.jobs.recovery.backup.last_backups import find_objection, list_with_parts
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 ABANDONED_AFTER: Final = 86_400.0
@@ -31,6 +32,18 @@ class PruneResult:
     kept: int
     usable: int
     binlogs: Expiry | None  # if their expiry was requested
+
+    def to_json(self) -> dict[str, object]:
+        """Return the fields of ``-o json``."""
+        fields: dict[str, object] = {
+            "deleted": list(self.deleted),
+            "deleted_unfinished": list(self.deleted_unfinished),
+            "kept": self.kept,
+            "usable": self.usable,
+        }
+        if self.binlogs is not None:
+            fields["binlogs"] = self.binlogs.to_json()
+        return fields
 
 
 def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None], *, binlogs: bool) -> PruneResult:
@@ -52,14 +65,17 @@ def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]
             store.delete_verification(record.id)
     kept = [item for item in listed if item.id not in surplus]
     unfinished = parts.keys() - {*abandoned, *(item.id for item in listed)}
-    expiry = expire_binlogs(context, catalog, kept, unfinished, _advice(catalog, kept, keep)) if binlogs else None
-    return PruneResult(surplus, abandoned, len(kept), sum(item.state is BackupState.USABLE for item in kept), expiry)
+    expiry = None
+    if binlogs:
+        expiry = expire_binlogs(context, catalog, kept, unfinished, _advice(catalog, kept, keep))
+    usable = sum(item.state is BackupState.USABLE for item in kept)
+    return PruneResult(surplus, abandoned, len(kept), usable, expiry)
 
 
-def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) -> dict[str, str]:
+def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) -> dict[str, Text]:
     """Explain, by id, the backups that can hold older binlogs than the newest `keep` usable ones do."""
     beyond_keep = [item.id for item in kept if item.state is BackupState.USABLE][:-keep]
-    advice = {}
+    advice: dict[str, Text] = {}
     for item in kept:
         if item.id in beyond_keep and item.backup is not None:
             kind = item.backup.kind
@@ -69,8 +85,10 @@ def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) ->
         else:
             continue
         if find_objection(catalog, item, kept) is None:
-            text += f" If you do not need it, run {suggest('backup delete', item.id)}, and prune again."
-        advice[item.id] = text
+            delete = suggest("backup delete", item.id)
+            advice[item.id] = Message(text, " If you do not need it, run ", delete, ", and prune again.")
+        else:
+            advice[item.id] = text
     return advice
 
 

@@ -8,13 +8,15 @@ from typing import Final
 
 from kingbus_node.admin.status import admin_url
 from kingbus_node.api.client import AdminClient
-from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.backups import Backup, BackupStore, new_backup_id
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, list_backups
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.recovery.backup.create import BackupRequest
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _ELECTION_WAIT: Final = 60.0
@@ -23,11 +25,10 @@ _EARLY: Final = 0.05  # of a period. Without it, a nightly job would find last w
 
 def recent_backup(catalog: ArchiveCatalog, request: BackupRequest, period: float) -> Backup | None:
     """Return the newest usable backup of the requested kind from the last `period` seconds. Raises StoreError."""
-    kind = BackupKind.CLONE if request.clone else BackupKind.DUMP if request.command is None else BackupKind.COMMAND
-    oldest = new_backup_id(max(0.0, time.time() - period * (1 - _EARLY)))
+    oldest = new_backup_id(max(0.0, time.time() - period * (1 - _EARLY)))  # ids sort by time
     ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key > oldest]
     usable = (item.backup for item in reversed(list_backups(catalog, ids=ids)) if item.state is BackupState.USABLE)
-    return next((backup for backup in usable if backup is not None and backup.kind is kind), None)
+    return next((backup for backup in usable if backup is not None and backup.kind is request.kind), None)
 
 
 def own_client(config: Config) -> AdminClient:
@@ -49,4 +50,6 @@ def find_leader(client: AdminClient) -> str:
         status = client.status(local=True)
         if status.quorum and status.leader is not None:
             return status.leader
-    raise OperationError("this host's node knows no leader, so it takes no backup. See `kingbus status`")
+    raise OperationError(
+        "this host's node knows no leader, so it takes no backup", advice=Message("See ", suggest("status"))
+    )

@@ -39,6 +39,7 @@ def verify_archive(
 
 
 def _started(backup_id: str) -> float:
+    """Return the Unix time with which a backup's id begins."""
     return datetime.fromisoformat(backup_id.partition("-")[0]).timestamp()
 
 
@@ -46,6 +47,7 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
     """Return where to begin for a Unix time: a restore needs that time's binlog file from its start."""
 
     def has_arrived(obj: ObjectMetadata) -> bool | None:
+        """Return whether all of an object had reached the cluster before that time; None if it has no times."""
         latest = max((at for _, at in obj.times), default=0)
         return latest < 1000 * since if latest else None
 
@@ -83,7 +85,7 @@ def _verify_backups(
         damage = item.problem if item.state is BackupState.DAMAGED else ""
         try:
             if item.backup is not None and item.state not in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
-                deque(store.read(item.backup), maxlen=0)
+                deque(store.read(item.backup), maxlen=0)  # reads and checks each part, and keeps none
                 deque(store.read_outline(item.backup), maxlen=0)
                 store.read_fingerprints(item.backup)
         except ColdObjectError as error:
@@ -98,12 +100,17 @@ def _verify_backups(
         if damage:
             check.problems += 1
             yield f"Problem: backup {item.id} is damaged: {damage}"
-        elif item.state is BackupState.UNLOADABLE:
-            yield f"Backup {item.id} is intact, but failed its last verification: {item.problem}"
-        elif item.restorable is None and not is_whole and item.state is not BackupState.OTHER_ARCHIVE:
-            yield f"Backup {item.id} is intact, but the binlogs of this range alone do not roll it forward"
-        elif item.restorable is None:
-            yield f"Backup {item.id} cannot be rolled forward: {item.problem}"
         else:
-            since, until = (format_time(round(1000 * at)) for at in item.restorable)
-            yield f"Backup {item.id} restores any time from {since} to {until}"
+            yield _describe_intact(item, is_whole=is_whole)
+
+
+def _describe_intact(item: ListedBackup, *, is_whole: bool) -> str:
+    """Return the line for a backup without damage. `is_whole` says that all of the archive's binlogs were read."""
+    if item.state is BackupState.UNLOADABLE:
+        return f"Backup {item.id} is intact, but failed its last verification: {item.problem}"
+    if item.restorable is not None:
+        since, until = (format_time(round(1000 * at)) for at in item.restorable)
+        return f"Backup {item.id} restores any time from {since} to {until}"
+    if not is_whole and item.state is not BackupState.OTHER_ARCHIVE:
+        return f"Backup {item.id} is intact, but the binlogs of this range alone do not roll it forward"
+    return f"Backup {item.id} cannot be rolled forward: {item.problem}"
