@@ -16,6 +16,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)  # only another verification clears the second
@@ -36,6 +38,8 @@ class BackupChain(NamedTuple):
 
 
 class _Candidate(NamedTuple):
+    """A backup that can be loaded, with the unbroken `binlogs` that follow it."""
+
     backup: Backup
     binlogs: Range
     listed: ListedBackup
@@ -60,7 +64,9 @@ def await_backups(
     listed: list[ListedBackup] = []
     for _ in polling(patience, _POLL_INTERVAL, wait):
         listed = _list_enough(catalog, wanted)
-        newest = listed[-1].backup if listed and listed[-1].state is BackupState.AHEAD else None
+        if not listed or listed[-1].state is not BackupState.AHEAD:
+            break
+        newest = listed[-1].backup
         if newest is None or time.time() > newest.finished + patience:
             break
     return listed
@@ -92,47 +98,82 @@ def choose_chain(
     def restore_to(dump: _Candidate) -> Restore:
         return open_restore(RestoreTarget(position=position_of(catalog, dump.backup, dump.binlogs)))
 
-    loadable = [
-        _Candidate(item.backup, item.range, item)
-        for item in listed
-        if item.state in _TO_TRY and item.backup and item.range and item.backup.kind is not BackupKind.COMMAND
-    ]
-    with_fingerprints = [one for one in loadable if one.backup.has_fingerprints]
-    firsts = [one for one in loadable if wanted in (None, one.backup.id)]
+    loadable = _loadable(listed)
+    firsts = [one for one in loadable if wanted in (None, one.backup.id)]  # those with which a chain may begin
     if not firsts:
         raise _nothing_to_verify(listed, wanted)
     if wanted is None:
-        alone = last = (with_fingerprints or loadable)[-1]
-        if loadable[-1].backup.kind is BackupKind.CLONE and last.is_verified:
-            alone = last = loadable[-1]
+        last = _newest_to_verify(loadable)
+        alone = last  # what is verified by itself if there is no chain
     else:
         (alone,) = firsts
-        later = (dump for dump in with_fingerprints if dump.backup.id > wanted and dump.end == alone.end)
-        last = next(later, alone)
+        last = _next_dump(alone, loadable) or alone
     restore = restore_to(last)
     if last.backup.kind is BackupKind.CLONE:  # it has nothing that an earlier backup could be compared with
         return BackupChain(last.backup, last.backup, restore)
-    # A replica that commits in another order than the log can have GTIDs that no position of the log has.
-    gtids = with_abandoned(last.backup.at_most, restore.state)
-    if last.backup.anchor is not None or compare(gtids, restore.state).has_reached():
-        for first in reversed(firsts):
-            if first.backup.id < last.backup.id and covers(first.listed, restore.state):
-                return BackupChain(first.backup, last.backup, restore)
+    first = _newest_leading_to(last, firsts, restore)
+    if first is not None:
+        return BackupChain(first.backup, last.backup, restore)
     if alone is not last:
         restore.close()
         restore = restore_to(alone)
     return BackupChain(alone.backup, alone.backup, restore)
 
 
+def _loadable(listed: Sequence[ListedBackup]) -> list[_Candidate]:
+    """Return the dumps and clones that the archived binlogs continue, oldest first."""
+    return [
+        _Candidate(item.backup, item.range, item)
+        for item in listed
+        if item.state in _TO_TRY and item.backup and item.range and item.backup.kind is not BackupKind.COMMAND
+    ]
+
+
+def _newest_to_verify(loadable: Sequence[_Candidate]) -> _Candidate:
+    """Return the newest dump with fingerprints. Return the newest backup instead if there is no such dump, or if that
+    backup is a clone and the dump has been verified already.
+    """
+    newest = loadable[-1]
+    with_fingerprints = [one for one in loadable if one.backup.has_fingerprints]
+    if not with_fingerprints:
+        return newest
+    dump = with_fingerprints[-1]
+    return newest if newest.backup.kind is BackupKind.CLONE and dump.is_verified else dump
+
+
+def _next_dump(first: _Candidate, loadable: Sequence[_Candidate]) -> _Candidate | None:
+    """Return the first dump with fingerprints that follows a backup in the same unbroken binlogs, if there is one."""
+    for one in loadable:
+        if one.backup.has_fingerprints and one.backup.id > first.backup.id and one.end == first.end:
+            return one
+    return None
+
+
+def _newest_leading_to(last: _Candidate, firsts: Sequence[_Candidate], restore: Restore) -> _Candidate | None:
+    """Return the newest of `firsts` from which `restore`, the log up to `last`, gives just the data of `last`."""
+    # A replica that commits in another order than the log can have GTIDs that no position of the log has.
+    gtids = with_abandoned(last.backup.at_most, restore.state)
+    if last.backup.anchor is None and not compare(gtids, restore.state).has_reached():
+        return None
+    for first in reversed(firsts):
+        if first.backup.id < last.backup.id and covers(first.listed, restore.state):
+            return first
+    return None
+
+
 def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> OperationError:
+    """Return the error that says why the `wanted` backup, or with None every backup, cannot be loaded."""
     named = [item for item in listed if wanted in (None, item.id)]
+    if not named and wanted is None:
+        advice = Message("take one with ", suggest("backup create"))
+        return OperationError("the archive has no backup", Reason.BACKUP, advice=advice)
     if not named:
-        missing = "the archive has no backup: take one with `kingbus backup create`"
-        return OperationError(
-            missing if wanted is None else f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP
-        )
-    problem = named[-1].problem or "it is not an SQL dump or a clone"
-    others = ", nor can an older one" if named[:-1] else ""
+        advice = Message("see ", suggest("backup list"))
+        return OperationError(f"there is no backup {wanted}", Reason.BACKUP, advice=advice)
+    others = ", nor can an older one" if len(named) > 1 else ""
     return OperationError(
-        f"backup {named[-1].id} cannot be verified{others}: {problem}. See `kingbus backup list`", Reason.BACKUP
+        f"backup {named[-1].id} cannot be verified{others}",
+        Reason.BACKUP,
+        cause=named[-1].problem or "it is not an SQL dump or a clone",
+        advice=Message("See ", suggest("backup list")),
     )

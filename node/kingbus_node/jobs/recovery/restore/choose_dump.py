@@ -43,7 +43,8 @@ from kingbus_node.jobs.recovery.restore.start import (
 )
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 
 class PartialDump(SqlDump):
@@ -60,28 +61,20 @@ def choose_dump(
     clone_login: Login | None,
     offers_files: bool = True,
 ) -> tuple[SqlDump | StoredClone, ReplayStart]:
-    """Return the `wanted` backup, or the newest one that has none of the `skipped` GTIDs and leads to the target, and
-    the start of its replay: for a clone, the earliest possible. For `clone_login`, see `choose_backup`. Raises
-    OperationError and StoreError.
+    """Return the backup to load, and the start of its replay. For a clone, that is the earliest possible start.
+
+    `wanted` is a backup's id or a file's name. With None, the newest backup is chosen that leads to the target and has
+    none of the `skipped` GTIDs. `accept_partial` allows a file that has only some databases. `clone_login` is the login
+    for a server that has a clone's accounts; with None, no clone is chosen. `offers_files` says whether the command has
+    ``--backup FILE``, which an error may then advise. Raises OperationError and StoreError.
     """
     if wanted is not None and not is_backup_id(wanted):
-        if restore.state.metadata.by_position:
-            raise OperationError(
-                f"the source had no GTIDs at the target, so Kingbus cannot check that {wanted} matches the archived "
-                "binlogs. Use a backup that `kingbus backup create` took",
-                Reason.BACKUP,
-            )
-        file = DumpFile.inspect(Path(wanted), session.dialect.flavor, session.tick)
-        if () < file.version < (8,):  # an older server may well load a later one's file
-            check_series(session, wanted, file.version, Reason.BACKUP)
-        start = _start(restore, file.gtids, wanted, skipped)
-        _check_contents(session, file, accept_partial=accept_partial)
-        kind = PartialDump if file.partial else SqlDump
-        return kind(file.path.name, file.size, None, file.chunks, file.version), start
+        return _from_file(restore, session, wanted, skipped, accept_partial=accept_partial)
 
     newest_state = cache(partial(_newest_state, restore))
 
     def check_origin(backup: Backup) -> None:
+        """Refuse a backup of a replica that differs from the source, or only warn if the user has named it."""
         if not is_of_replica(backup, restore.state):
             return
         if not any(is_of_differing_server(backup, state) for state in (restore.state, newest_state())):
@@ -93,8 +86,9 @@ def choose_dump(
         session.observer.note_once(f"Warning: {problem}.")
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
+        """Return where the replay starts on a backup, or raise the OperationError that says why it does not fit."""
         if not covers(item, restore.state):
-            if not any(has_gtid(backup.at_most, gtid) for gtid in skipped):
+            if not any(has_gtid(backup.at_most, gtid) for gtid in skipped):  # otherwise no thawing would help
                 _check_thawed(restore, session, item, backup)
             raise unusable(item) if item.range is None else _does_not_lead_there(backup)
         try:
@@ -104,6 +98,7 @@ def choose_dump(
             raise
 
     def start_after(item: ListedBackup, backup: Backup) -> ReplayStart:
+        """Return the start for a backup. If its GTIDs are known only between two bounds, both must fit."""
         gtids = with_abandoned(backup.at_most, restore.state)
         start = _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
         check_origin(backup)
@@ -116,9 +111,30 @@ def choose_dump(
         if_none = "the archive has no backup from before the mistake that its binlogs continue"
     elif not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
-    time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
-    goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))
+    target_time = None  # in Unix seconds; None for the end of the archive
+    if restore.end is not None:
+        target_time = max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
+    goal = BackupGoal(restore.state, target_time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
+
+
+def _from_file(
+    restore: Restore, session: DbaSession, name: str, skipped: Collection[str], *, accept_partial: bool
+) -> tuple[SqlDump, ReplayStart]:
+    """Check the user's own dump file, and return it with the start of its replay."""
+    if restore.state.metadata.by_position:
+        raise OperationError(
+            f"the source had no GTIDs at the target, so Kingbus cannot check that {name} matches the archived binlogs",
+            Reason.BACKUP,
+            advice=Message("Use a backup that ", suggest("backup create"), " took"),
+        )
+    file = DumpFile.inspect(Path(name), session.dialect.flavor, session.tick)
+    if () < file.version < (8,):  # an older server may well load a later one's file
+        check_series(session, name, file.version, Reason.BACKUP)
+    start = _start(restore, file.gtids, name, skipped)
+    _check_contents(session, file, accept_partial=accept_partial)
+    kind = PartialDump if file.partial else SqlDump
+    return kind(file.path.name, file.size, None, file.chunks, file.version), start
 
 
 def _check_thawed(restore: Restore, session: DbaSession, item: ListedBackup, backup: Backup) -> None:
@@ -146,14 +162,16 @@ def _check_manifest(restore: Restore, backup: Backup) -> None:
     if backup.anchor is None and state.metadata.by_position:
         raise OperationError(f"backup {backup.id} has only GTIDs, and the source had none at the target", Reason.BACKUP)
     if backup.flavor is not state.flavor or all(part.name != backup.archive for part in restore.catalog.parts):
-        return
+        return  # the checks below hold only for a backup of this archive
     if backup.history < state.metadata.reset_file:
         raise OperationError(
             f"backup {backup.id} is from before a reset of the log, and the target is after it. A time that both "
             "histories have means the later one: for the earlier, give a GTID or a position",
             Reason.BACKUP,
         )
-    if restore.end is not None and (
+    if restore.end is None:  # no backup is too new for the end of the archive
+        return
+    if (
         backup.history > state.metadata.reset_file
         or compare(backup.at_most, state).errant()
         or (backup.anchor is not None and not has_position(state, backup.anchor.position))
@@ -188,6 +206,7 @@ def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool
 def _start(
     restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str], at: FilePosition | None = None
 ) -> ReplayStart:
+    """Return the start of the replay on a backup, or refuse it if it has one of the `skipped` transactions."""
     start = find_replay_start(restore, gtids, name, skipped, at)
     for gtid in skipped:
         if has_passed(restore, start.position, gtid):

@@ -21,12 +21,18 @@ _PERSISTED: Final = ("super_read_only", *journal.RESTART_SETTINGS)
 
 @dataclass(frozen=True, slots=True)
 class CloneNote:
-    """The part of a restore's journal that a clone must not lose. The order of the fields is stored."""
+    """Holds the part of a restore's journal that a clone must not lose. The order of the fields is stored.
+
+    :ivar backup: the id of the backup that is cloned
+    :ivar spare: the server is a scratch server, whose data the next run may delete
+    :ivar access: the original values of read_only and super_read_only
+    :ivar persisted: the server's own ``SET PERSIST`` values of the settings that are persisted for the restart
+    """
 
     backup: str
     spare: bool
-    access: list[str]  # the original values of `_ACCESS`
-    persisted: dict[str, str]  # those of `_PERSISTED` that the server had itself
+    access: list[str]
+    persisted: dict[str, str]
 
     @classmethod
     def of(cls, session: DbaSession, record: RestoreJournal) -> Self:

@@ -24,7 +24,7 @@ from kingbus_node.store.errors import StoreError
 
 
 class ColdCheck:
-    """The check of one plan. Methods raise ThawNeededError, any other StoreError, and OSError."""
+    """Checks one plan for objects in cold storage. Methods raise ThawNeededError, any other StoreError, and OSError."""
 
     def __init__(self, restore: Restore, session: DbaSession, request: RestoreRequest) -> None:
         self.chosen: tuple[SqlDump | StoredClone | None, ReplayStart] | None = None
@@ -55,14 +55,15 @@ class ColdCheck:
             raise
 
     def _explain(self, error: Exception) -> None:
+        """Raise ThawNeededError if cold objects have caused `error`. It names all that can be known at this point."""
         survey = self._survey
         last = self._restore.last
         cause = cold_cause(error)
-        if isinstance(error, ColdBackupError):
+        if isinstance(error, ColdBackupError):  # the backup that would be chosen, or its binlogs
             require_thawed(survey, error.backup_id, last)
         elif self.chosen is not None and (cause is not None or isinstance(error, NoBinlogsError)):
             self.require_readable(*self.chosen)
-        elif isinstance(error, NoBinlogsError):
+        elif isinstance(error, NoBinlogsError):  # no start is known yet, only the position of a copy
             is_later = partial(is_beyond, error.position, self._restore.state.metadata.reset_file)
             survey.require_readable(survey.binlogs(survey.file_start(is_later, 1, last), last))
         elif cause is not None and self._request.skip:  # the search for those transactions precedes the backup's

@@ -61,7 +61,10 @@ def open_restore(
 
 
 class ColdTarget:
-    """The place of a target, as far as manifests and readable objects tell it. It is no later than entry `last`."""
+    """Estimates where the log has a target, from the backups' manifests and the objects that are readable.
+
+    :ivar last: the target is no later than this log entry
+    """
 
     def __init__(self, survey: ColdSurvey, target: RestoreTarget, choices: RestoreRequest) -> None:
         self._survey = survey
@@ -70,7 +73,7 @@ class ColdTarget:
         self._store = BackupStore(survey.catalog.bucket, survey.catalog.keys)
         self._backups = [*own_manifests(survey, self._store.ids())]
         self._is_later = partial(_follows, target)
-        self._end = survey.catalog.newest_start()
+        self._end = survey.catalog.newest_start()  # the first entry of the archive's newest object
         self._first, limit = self._likely_entries()
         self._before, after = survey.neighbours(self._is_later, self._first, limit)
         self.last = limit if after is None else after.last
@@ -111,6 +114,7 @@ class ColdTarget:
         return obj is not None and self._is_later(LogState.from_json(obj.snapshot)) == later
 
     def _likely_backup(self) -> Backup | None:
+        """Return the backup that the planner will probably choose once the target is readable, if there is one."""
         choices = self._choices
         if choices.backup is not None:
             return next((backup for backup in self._backups if backup.id == choices.backup), None)
@@ -121,6 +125,7 @@ class ColdTarget:
         return fitting[-1] if fitting else None
 
     def _fits(self, backup: Backup) -> bool:
+        """Return whether a backup can be loaded, lacks the transactions to skip, and seems to precede the target."""
         if backup.kind is BackupKind.COMMAND or _has_any(backup.at_most, self._choices.skip):
             return False
         if (precedes := _precedes(backup, self._target)) is not None:

@@ -13,7 +13,7 @@ NO_BACKUP: Final = "none"
 
 
 class ServerContents(Enum):
-    """The data that a restore of a whole server finds there. It is derived on each run, and not stored."""
+    """Says which data a restore of a whole server finds there. It is derived on each run, and not stored."""
 
     EMPTY = auto()
     PARTIAL_BACKUP = auto()  # an earlier run was interrupted while loading
@@ -28,8 +28,9 @@ class ServerContents(Enum):
 def classify_contents(
     journal: RestoreJournal | None, wanted: str | None, *, is_empty: bool, target_by_position: bool
 ) -> ServerContents:
-    """Classify a server's data. `wanted` is the value of ``--backup``. `target_by_position`: the source had no GTIDs at
-    the target.
+    """Classify a server's data by the `journal` of an unfinished restore, if it has one.
+
+    `wanted` is the value of ``--backup``. `target_by_position` says that the source had no GTIDs at the target.
     """
     if journal is not None and journal.phase is Phase.LOADING:
         return ServerContents.PARTIAL_BACKUP

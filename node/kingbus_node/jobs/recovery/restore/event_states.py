@@ -32,7 +32,11 @@ def event_states(
 
 
 class _Events:
-    """The events of a server, as statements change them."""
+    """Follows the events of a server, as statements change them.
+
+    :ivar states: whether each known event is enabled; None if that cannot be told
+    :ivar changed: those that a statement has created or altered
+    """
 
     def __init__(self, before: Mapping[EventKey, bool | None] | None) -> None:
         self.states = dict(before or {})
@@ -41,6 +45,7 @@ class _Events:
         self._dropped: set[EventKey] = set()
 
     def apply(self, tokens: Tokens) -> None:
+        """Take account of one CREATE, ALTER or DROP statement. Raises NotUnderstoodError."""
         verb, kind, replaces, _ = read_kind(tokens)
         if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
         tokens.skip("EXISTS")
@@ -54,15 +59,17 @@ class _Events:
             self.states.pop(key, None)
             self._dropped.add(key)
             return
-        if if_not_exists and self._may_exist(key):
+        if if_not_exists and self._may_exist(key):  # the statement may have done nothing
             self.states.setdefault(key, None)
         else:
             previous = self.states.pop(key, None)
-            key, state = _after_options(tokens, key, verb == "CREATE" or previous)
+            default = True if verb == "CREATE" else previous  # if the statement has no ENABLE or DISABLE
+            key, state = _after_options(tokens, key, default)
             self.states[key] = state
         self.changed.add(key)
 
     def _may_exist(self, key: EventKey) -> bool:
+        """Return whether an event is known to exist, or nothing shows that it does not."""
         return key in self.states or not (self._knows_all or key in self._dropped)
 
 

@@ -23,7 +23,7 @@ from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_st
 
 
 class ExistingData:
-    """The data that a server already has. Methods raise OperationError, ServerError and StoreError."""
+    """Checks that a replay can start on a server's data. Methods raise OperationError, ServerError and StoreError."""
 
     def __init__(self, restore: Restore, session: DbaSession, request: RestoreRequest, server: Destination) -> None:
         self._restore = restore
@@ -33,6 +33,10 @@ class ExistingData:
         self._name = str(session.address)
 
     def start_of_user_data(self, skipped: list[str], end: ExecutedSet) -> ReplayStart:
+        """Return where the replay starts on data that must not be deleted, or refuse the server.
+
+        `skipped` are the GTIDs to leave out, and `end` the source's GTIDs at the target.
+        """
         start = self._start_by_gtid(skipped)
         wanted = self._request.backup or NO_BACKUP
         # On a server that ignores persisted settings, a run that is killed during the restart leaves only the clone.
@@ -42,7 +46,7 @@ class ExistingData:
                 "own GTIDs, leave out --backup",
                 Reason.NOT_EMPTY,
             )
-        if self._server.journal is None:
+        if self._server.journal is None:  # otherwise an earlier run has checked this
             self._refuse_stranger(start.position, end)
         return start
 
@@ -68,45 +72,56 @@ class ExistingData:
             return None
 
     def _start_by_gtid(self, skipped: list[str]) -> ReplayStart:
-        session = self._session
+        """Return the start for the server's GTIDs, or refuse it if a replay from there would give the wrong data."""
         journal = self._server.journal
         position = self._server.position()
-        if not position and journal is None and self._request.backup != NO_BACKUP:
-            variable = session.dialect.position_variable
-            raise OperationError(
-                f"{self._name} has data but no GTIDs. Use an empty server, or set {variable} to the GTIDs of the "
-                "backup that it has. If that backup has none, add --backup none",
-                Reason.NOT_EMPTY,
-            )
-        if (
-            journal is None
-            and position
-            and (found := find_filtered(self._restore.state.metadata, self._server.identity.key))
-        ):
-            raise OperationError(
-                f"{self._name} was a filtered replica of the user {found.user}, so it lacks rows. Use an empty server, "
-                f"or if its data was replaced since, give it another {session.dialect.identity_variable}",
-                Reason.FILTERED,
-            )
+        if journal is None:  # the user has loaded the data
+            if position:
+                self._refuse_filtered_replica()
+            elif self._request.backup != NO_BACKUP:
+                raise OperationError(
+                    f"{self._name} has data but no GTIDs",
+                    Reason.NOT_EMPTY,
+                    advice=f"Use an empty server, or set {self._session.dialect.position_variable} to the GTIDs of the "
+                    "backup that it has. If that backup has none, add --backup none",
+                )
         if beyond := compare(position, self._restore.state).errant():
             raise OperationError(
-                f"{self._name} has {beyond}, which the source did not have at the target, and a replay cannot go "
-                "back. Use an empty server, or one with an older backup",
+                f"{self._name} has {beyond}, which the source did not have at the target, and a replay cannot go back",
                 Reason.POSITION,
+                advice="Use an empty server, or one with an older backup",
             )
         start = find_replay_start(self._restore, position, self._name, skipped)
-        recorded = set(journal.skipped if journal else ())
-        for gtid in sorted(recorded.symmetric_difference(skipped) - (skipped_earlier(session) - recorded)):
-            is_known = has_gtid(self._restore.state.executed or position, gtid)
-            if is_known and has_passed(self._restore, start.position, gtid):
-                has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
-                raise OperationError(f"{self._name} {has}. Start again on an empty server", Reason.SKIP)
+        self._refuse_other_skips(skipped, position, start)
         self._refuse_event_runs()
+        # The journal lacks the replay's server_id if the server has restarted, and so has its own again.
         if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
             self._refuse_after_restart(journal, start)
         return start
 
+    def _refuse_filtered_replica(self) -> None:
+        """Refuse a server that has replicated through a table filter, and so has GTIDs without their rows."""
+        if found := find_filtered(self._restore.state.metadata, self._server.identity.key):
+            raise OperationError(
+                f"{self._name} was a filtered replica of the user {found.user}, so it lacks rows",
+                Reason.FILTERED,
+                advice="Use an empty server, or if its data was replaced since, give it another "
+                f"{self._session.dialect.identity_variable}",
+            )
+
+    def _refuse_other_skips(self, skipped: list[str], position: ExecutedSet, start: ReplayStart) -> None:
+        """Refuse a server that has applied a transaction which is now to be left out, or the reverse."""
+        journal = self._server.journal
+        by_unfinished_run = set(journal.skipped if journal else ())
+        by_finished_runs = skipped_earlier(self._session) - by_unfinished_run  # the user need not repeat these
+        for gtid in sorted(by_unfinished_run.symmetric_difference(skipped) - by_finished_runs):
+            precedes_target = has_gtid(self._restore.state.executed or position, gtid)
+            if precedes_target and has_passed(self._restore, start.position, gtid):
+                has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
+                raise OperationError(f"{self._name} {has}", Reason.SKIP, advice="Start again on an empty server")
+
     def _refuse_event_runs(self) -> None:
+        """Refuse a server whose scheduler has run an event since its start. The binlogs have those writes too."""
         if self._server.variables.get("event_scheduler") != "ON":
             return
         uptime = int(read_status(self._session, ["uptime"])["uptime"])
@@ -131,6 +146,7 @@ class ExistingData:
             )
 
     def _creates_temporary_tables(self, journal: RestoreJournal, start: ReplayStart) -> bool:
+        """Return whether the log has a statement on a temporary table, from the file where the first run began."""
         began = find_replay_start(
             self._restore, executed_from_json(start.position.flavor, journal.start), self._name, journal.skipped
         )

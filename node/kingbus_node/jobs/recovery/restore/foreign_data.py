@@ -33,7 +33,11 @@ _CACHE: Final = 256 << 20  # bytes of downloaded binlogs
 def find_foreign_data(
     restore: Restore, session: DbaSession, journal: RestoreJournal, next_backup: str
 ) -> list[TableName]:
-    """Return the objects that no run of the restore has created. Raises OperationError, ServerError and StoreError."""
+    """Return the objects that no run of the restore has created. Raises OperationError, ServerError and StoreError.
+
+    A run stores an inventory of its objects on the server. Earlier releases stored none, so the databases of their
+    backup stand in for it. `next_backup` is the one that this run would load.
+    """
     inventory = Inventory.read(session) or _inventory_of_backup(restore, journal.backup)
     if inventory is None and journal.spare:  # a spare often outlasts its backup
         inventory = _inventory_of_backup(restore, next_backup)
@@ -48,6 +52,7 @@ def find_foreign_data(
 
 
 def _inventory_of_backup(restore: Restore, backup_id: str) -> Inventory | None:
+    """Return the databases that a backup's fingerprints name; None if there are none to read."""
     store = BackupStore(restore.catalog.bucket, restore.catalog.keys)
     with suppress(NoObjectError, ColdObjectError, ObjectError):
         if is_backup_id(backup_id) and (fingerprints := store.read_fingerprints(store.get(backup_id))) is not None:
@@ -62,7 +67,8 @@ def _created_databases(restore: Restore, session: DbaSession, journal: RestoreJo
         tempfile.TemporaryDirectory(prefix="kingbus-restore-") as directory,
         closing(Restore(restore.catalog, Path(directory) / "binlogs", _CACHE, RestoreTarget())) as whole,
     ):
-        position, at = executed_from_json(session.dialect.flavor, journal.start), FilePosition.match(journal.position)
+        position = executed_from_json(session.dialect.flavor, journal.start)
+        at = FilePosition.match(journal.position)
         for log in (whole, restore):  # a break may separate the backup from the archive's end
             try:
                 first = find_replay_start(log, position, "the backup", journal.skipped, at).file.start_index

@@ -35,6 +35,8 @@ _Image = Mapping[int, Cell]
 
 
 class KeptRow(NamedTuple):
+    """A row that has values from a skipped transaction, because a later one wrote them again."""
+
     table: TableName
     key: str  # such as "id = 7"
     gtid: str  # of the first later transaction that wrote the skipped values
@@ -64,6 +66,15 @@ class _Table:
     key: Sequence[int] = field(default_factory=list)
 
 
+class _ChangedRow(NamedTuple):
+    """What is known of a row that a skipped transaction has changed. It is stored under a digest of the row's key."""
+
+    columns: str  # the positions of the changed columns, as a JSON list
+    earlier: bytes | None  # a digest of their values before the change, if the log has those
+    gtid: str | None  # of the first later transaction that has written those columns, if any has
+    shown: str | None  # the row's key as text, once there is a `gtid`
+
+
 def find_kept_mistakes(
     events: Chunks,
     skipped: Collection[str],
@@ -80,6 +91,8 @@ def find_kept_mistakes(
 
 
 class _Search:
+    """Follows the rows that skipped transactions have changed through the later events. They are kept in SQLite."""
+
     def __init__(
         self,
         rows: sqlite3.Connection,
@@ -96,11 +109,11 @@ class _Search:
         self._unknown: dict[TableName, str] = {}
         self._maps: dict[bytes, bytes] = {}  # the definitions in the current transaction, by table id
         self._transaction: object = None
-        # For each changed row: the changed columns, a digest of their earlier values if the log has those, and once a
-        # later transaction has written them, its GTID and the row's key as text.
+        # Each row has the table's number, a digest of the key, and the fields of `_ChangedRow`.
         rows.execute("CREATE TABLE changed (tab, key, columns, earlier, gtid, shown, PRIMARY KEY (tab, key))")
 
     def take(self, event: LoggedEvent) -> None:
+        """Take account of the log's next event."""
         if event.transaction is not self._transaction:
             self._transaction = event.transaction
             self._maps.clear()
@@ -136,40 +149,56 @@ class _Search:
         return self._tables[name]
 
     def _take_statement(self, statement: Statement, gtid: str) -> None:
-        if gtid not in self._skipped and not self._tables:
-            return
-        changes = [change for change in changed_tables(statement) if self._is_restored(change.table)]
-        verb, subject, _, is_temporary = statement_kind(statement.text, statement.sql_mode)
+        """Take account of DDL, or of a change in statement format."""
         if gtid in self._skipped:
-            for name, kinds in changes:
-                if name.table is None:
-                    self._any_table |= ChangeKind.UPDATE in kinds
-                elif ChangeKind.UPDATE in kinds:
-                    self._table(name).is_traced = False
-                elif verb == "ALTER":
-                    self._table(name).is_altered = True
-        elif touched := [name for name, _ in changes if name in self._tables]:
-            if verb == "TRUNCATE" or (verb == "DROP" and subject == "TABLE" and not is_temporary):
-                for name in touched:
-                    self._rows.execute("DELETE FROM changed WHERE tab = ?", (self._tables[name].number,))
-                    self._tables[name].is_traced = True
-                    self._unknown.pop(name, None)
-            elif verb in ("RENAME", "ALTER") and len(changes) > 1:  # its rows may now be under any of these names
-                for name, _ in changes:
-                    self._table(name).is_traced = False
+            self._take_skipped_statement(statement)
+        elif self._tables:
+            self._take_later_statement(statement)
+
+    def _take_skipped_statement(self, statement: Statement) -> None:
+        """Note the tables that a skipped statement updates or alters. It does not say which rows it updates."""
+        changes = [change for change in changed_tables(statement) if self._is_restored(change.table)]
+        verb = statement_kind(statement.text, statement.sql_mode).verb
+        for name, kinds in changes:
+            if name.table is None:
+                self._any_table |= ChangeKind.UPDATE in kinds
+            elif ChangeKind.UPDATE in kinds:
+                self._table(name).is_traced = False
+            elif verb == "ALTER":
+                self._table(name).is_altered = True
+
+    def _take_later_statement(self, statement: Statement) -> None:
+        """Forget the rows of a table that a later statement empties, and lose track of those that it moves."""
+        names = [change.table for change in changed_tables(statement) if self._is_restored(change.table)]
+        verb, subject, _, is_temporary = statement_kind(statement.text, statement.sql_mode)
+        followed = [name for name in names if name in self._tables]
+        if not followed:
+            return
+        if verb == "TRUNCATE" or (verb == "DROP" and subject == "TABLE" and not is_temporary):
+            for name in followed:
+                self._rows.execute("DELETE FROM changed WHERE tab = ?", (self._tables[name].number,))
+                self._tables[name].is_traced = True
+                self._unknown.pop(name, None)
+        elif verb in ("RENAME", "ALTER") and len(names) > 1:  # its rows may now be under any of these names
+            for name in names:
+                self._table(name).is_traced = False
 
     def _take_skipped_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
+        """Store the key and the changed columns of each row that a skipped event writes."""
         if ROW_EVENTS[event.type] is ChangeKind.DELETE:
             return
         table = self._table(mapped.name)
         if table.types is None:
-            table.types, table.key = _types(mapped), _key_columns(table.definition, len(mapped.columns))
+            table.types = _types(mapped)
+            table.key = _key_columns(table.definition, len(mapped.columns))
         # The replay would stop at a change to a row that was not inserted, unless it finds an equal row instead.
         if ROW_EVENTS[event.type] is ChangeKind.INSERT and _has_key(table.definition):
             return
         if table.types != _types(mapped):
             table.is_traced = False
-        for row in read_rows(mapped, event.reader, _VALUE_BYTES) if table.is_traced else ():
+        if not table.is_traced:
+            return
+        for row in read_rows(mapped, event.reader, _VALUE_BYTES):
             before, after = _images(row)
             old_key = _digest(before, table.key)
             key = _digest({**before, **after}, table.key)
@@ -177,17 +206,16 @@ class _Search:
                 table.is_traced = False
                 return
             columns = {column for column, cell in after.items() if not _is_same(cell, before.get(column))}
-            earlier = _digest(before, sorted(columns))
-            gtid = None
-            shown = None
-            if found := self._pop(table, old_key) if before else None:  # another skipped change of this row
-                columns.update(json.loads(found[0]))
-                earlier = None
-                gtid = found[2]
-                shown = found[3]
-            self._put(table, key, json.dumps(sorted(columns)), earlier, gtid, shown)
+            found = self._pop(table, old_key) if before else None
+            if found is None:
+                changed = _ChangedRow(json.dumps(sorted(columns)), _digest(before, sorted(columns)), None, None)
+            else:  # another skipped transaction has changed this row before
+                columns.update(json.loads(found.columns))
+                changed = found._replace(columns=json.dumps(sorted(columns)), earlier=None)
+            self._put(table, key, changed)
 
     def _take_later_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
+        """Follow a replayed event on a table that a skipped transaction has changed."""
         table = self._tables[mapped.name]
         kind = ROW_EVENTS[event.type]
         gtid = event.transaction.gtid
@@ -199,35 +227,39 @@ class _Search:
             if kind is ChangeKind.UPDATE:
                 self._unknown.setdefault(mapped.name, gtid)
             return
-        for row in read_rows(mapped, event.reader, _VALUE_BYTES) if table.types else ():
-            before, after = _images(row)
-            old_key = _digest(before, table.key)
-            if old_key is None and after:
-                self._unknown.setdefault(mapped.name, gtid)
-            found = self._pop(table, old_key)
-            if found is None or not after:  # a deleted row keeps nothing
-                continue
-            columns, earlier, first, shown = found
-            changed = json.loads(columns)
-            now = {**before, **after}
-            if earlier is not None and _digest(after, changed) == earlier:
-                continue  # a later transaction has restored the earlier values
-            if first is not None or not after.keys().isdisjoint(changed):
-                first = first or gtid
-                shown = _describe_key(mapped, table, now)
-            self._put(table, _digest(now, table.key), columns, earlier, first, shown)
+        if table.types:  # otherwise no skipped row event has changed it
+            for row in read_rows(mapped, event.reader, _VALUE_BYTES):
+                self._take_later_row(mapped, table, row, gtid)
 
-    def _pop(self, table: _Table, key: bytes | None) -> tuple[str, bytes | None, str | None, str | None] | None:
+    def _take_later_row(self, mapped: TableMap, table: _Table, row: Row, gtid: str) -> None:
+        """Follow a replayed update or deletion of one row, and note if it writes a column of a skipped change."""
+        before, after = _images(row)
+        old_key = _digest(before, table.key)
+        if old_key is None and after:  # the event does not identify the row
+            self._unknown.setdefault(mapped.name, gtid)
+        found = self._pop(table, old_key)
+        if found is None or not after:  # a deleted row keeps nothing
+            return
+        columns = json.loads(found.columns)
+        if found.earlier is not None and _digest(after, columns) == found.earlier:
+            return  # this transaction has restored the earlier values
+        now = {**before, **after}
+        if found.gtid is not None or not after.keys().isdisjoint(columns):
+            found = found._replace(gtid=found.gtid or gtid, shown=_describe_key(mapped, table, now))
+        self._put(table, _digest(now, table.key), found)
+
+    def _pop(self, table: _Table, key: bytes | None) -> _ChangedRow | None:
+        """Remove and return what is stored for a row, if anything is."""
         where = "FROM changed WHERE tab = ? AND key = ?"
         values = (table.number, key)
         found = self._rows.execute(f"SELECT columns, earlier, gtid, shown {where}", values).fetchone()
         if found is None:
             return None
         self._rows.execute(f"DELETE {where}", values)
-        return found[0], found[1], found[2], found[3]
+        return _ChangedRow(*found)
 
-    def _put(self, table: _Table, *values: bytes | str | None) -> None:
-        self._rows.execute("REPLACE INTO changed VALUES (?, ?, ?, ?, ?, ?)", (table.number, *values))
+    def _put(self, table: _Table, key: bytes | None, row: _ChangedRow) -> None:
+        self._rows.execute("REPLACE INTO changed VALUES (?, ?, ?, ?, ?, ?)", (table.number, key, *row))
 
 
 def _types(mapped: TableMap) -> tuple[int, ...]:
@@ -235,6 +267,7 @@ def _types(mapped: TableMap) -> tuple[int, ...]:
 
 
 def _fits(mapped: TableMap, definition: TableDefinition | None) -> bool:
+    """Return whether a row event has as many columns as the server's table, or that table is gone."""
     return definition is None or len(definition.columns) == len(mapped.columns)
 
 
@@ -253,6 +286,7 @@ def _key_columns(definition: TableDefinition | None, width: int) -> list[int]:
 
 
 def _images(row: Row) -> tuple[_Image, _Image]:
+    """Return a row's cells before and after the change, by column. An INSERT or a DELETE has one side empty."""
     return {cell.column: cell for cell in row.before or ()}, {cell.column: cell for cell in row.after or ()}
 
 
@@ -269,6 +303,7 @@ def _digest(image: _Image, columns: Iterable[int]) -> bytes | None:
 
 
 def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
+    """Return a row's key as text, such as "id = 7". A column whose name is unknown is called @1, @2 and so on."""
     known = () if table.definition is None else table.definition.columns
     parts = []
     for number in table.key:

@@ -9,13 +9,25 @@ from kingbus_node.jobs.copies.fill import FillJournal
 
 @dataclass(slots=True)
 class RestoreJournal(FillJournal):
-    """A restore's changes to a server. The field names are stored."""
+    """Records on the server how far a restore has come, and what it must change back. The field names are stored.
 
-    start: str = ""  # the GTIDs before the replay
+    :ivar start: the server's GTIDs before the replay
+    :ivar skipped: the GTIDs that the replay leaves out
+    :ivar filters: the server's original replication filters
+    :ivar fragile: the server's own settings or filters would apply the log wrongly. A restart brings them back, so the
+        replay cannot be trusted after one, if the server goes on with its relay log by itself
+    :ivar events: the scheduled events before the replay: schema, name and whether enabled. None stands for the status
+        that a replica gives to replicated events, and in place of the list, for a list that was not read yet
+    :ivar replayed_events: the schema and name of each event that the replay has created or altered
+    :ivar spare: the server is a scratch server, whose data the next run may delete
+    :ivar tables: the `TableSelection.key` of a restore of some tables; '' for a whole server
+    """
+
+    start: str = ""
     skipped: list[str] = field(default_factory=list)
-    filters: dict[str, str] = field(default_factory=dict)  # the original replication filters
-    fragile: bool = False  # with its original settings and filters, the server would apply the log wrongly
-    events: list[tuple[str, str, bool | None]] | None = None  # schema, name and whether enabled, before the replay
-    replayed_events: list[tuple[str, str]] = field(default_factory=list)  # those that it has created or altered
-    spare: bool = field(default=False, metadata={"sparse": True})  # see `RestoreRequest.spare`
-    tables: str = field(default="", metadata={"sparse": True})  # the `TableSelection.key`; '' for a whole server
+    filters: dict[str, str] = field(default_factory=dict)
+    fragile: bool = False
+    events: list[tuple[str, str, bool | None]] | None = None
+    replayed_events: list[tuple[str, str]] = field(default_factory=list)
+    spare: bool = field(default=False, metadata={"sparse": True})
+    tables: str = field(default="", metadata={"sparse": True})

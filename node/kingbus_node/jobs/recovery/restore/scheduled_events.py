@@ -16,7 +16,9 @@ from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import find_replay_start, has_gtid
+from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import RetryLaterError
+from kingbus_node.store.reader import LogReader
 
 _LOOK_BACK: Final = 4 << 30
 """Bytes of binlogs before the backup that are searched for the status of an event, which a replica's dump lacks."""
@@ -24,7 +26,7 @@ _LOOK_BACK_FILES: Final = 300  # and the most files: RDS begins one every five m
 
 
 def read_events(session: DbaSession) -> list[tuple[str, str, bool | None]]:
-    """Return the server's events in the form of `RestoreJournal.events`."""
+    """Return each event's schema, its name, and whether it is enabled: None if replication has disabled it."""
     conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
     return [
         (*_key(event), state) for state, condition in conditions.items() for event in list_events(session, condition)
@@ -69,6 +71,10 @@ def _states_at_target(
     replicated: set[EventKey],
     tick: Callable[[], None],
 ) -> dict[EventKey, bool | None]:
+    """Return whether each event was enabled on the source at the target; None, or no item, if that is unknown.
+
+    `before` has the same for the backup. `replicated` are the events that a replicated statement has disabled.
+    """
     assert restore.state.executed is not None
     position = executed_from_json(restore.state.executed.flavor, journal.start)
     at = FilePosition.match(journal.position)
@@ -81,20 +87,10 @@ def _states_at_target(
 
     with restore.open_reader() as reader:
         earlier: dict[EventKey, bool | None] = {}
-        if None in before.values():
-            size = 0
-            oldest = first
-            with suppress(RetryLaterError):
-                for file in map(reader.file, range(first.id - 1, restore.state.oldest_file - 1, -1)[:_LOOK_BACK_FILES]):
-                    tick()
-                    if (size := size + file.size) > _LOOK_BACK:
-                        break
-                    reader.segment_start(file.start_index)  # fails if the file's start is lost
-                    oldest = file
-            try:
+        if None in before.values():  # the backup is of a replica, so only older binlogs have the source's status
+            oldest = _oldest_file_to_search(restore, reader, first, tick)
+            with suppress(RetryLaterError):  # the restore does not need those binlogs, so they may be missing
                 earlier = event_states(takewhile(is_in_backup, schema_changes(reader, oldest.start_index, tick)))
-            except RetryLaterError:
-                earlier = {}  # the restore does not need those binlogs, so they may be missing
         known = {key: earlier.get(key) if state is None else state for key, state in before.items()}
         changes = schema_changes(reader, first.start_index, tick)
         replayed = (change for change in changes if not is_in_backup(change) and change.gtid not in journal.skipped)
@@ -102,6 +98,22 @@ def _states_at_target(
     # A statement that was not understood must not leave an event with its earlier status.
     unchanged = {key: state for key, state in known.items() if key not in replicated or before[key] is None}
     return unchanged | changed
+
+
+def _oldest_file_to_search(restore: Restore, reader: LogReader, first: FileInfo, tick: Callable[[], None]) -> FileInfo:
+    """Go back from the `first` file of the replay, as far as the files are readable and the limits allow."""
+    newest_first = range(first.id - 1, restore.state.oldest_file - 1, -1)
+    oldest = first
+    size = 0
+    with suppress(RetryLaterError):
+        for file in map(reader.file, newest_first[:_LOOK_BACK_FILES]):
+            tick()
+            size += file.size
+            if size > _LOOK_BACK:
+                break
+            reader.segment_start(file.start_index)  # fails if the file's start is lost
+            oldest = file
+    return oldest
 
 
 def _key(event: Event) -> EventKey:

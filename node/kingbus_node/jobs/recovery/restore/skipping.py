@@ -11,10 +11,15 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import has_gtid, locate
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 def gtids_to_skip(restore: Restore, session: DbaSession, typed: Sequence[str], end: ExecutedSet) -> list[str]:
-    """Return the GTIDs to leave out. Raises OperationError and StoreError."""
+    """Return the GTIDs to leave out, or refuse one that `end`, the GTIDs at the target, lacks.
+
+    Raises OperationError and StoreError.
+    """
     try:
         gtids = sorted({parse_single_gtid(end.flavor, text)[0] for text in typed})
     except BinlogError as error:
@@ -34,9 +39,13 @@ def _place_of_skipped(restore: Restore, gtid: str) -> tuple[int, int]:
         raise _no_such_transaction(gtid)
     if found.starts_alter:
         raise OperationError(
-            f"{gtid} only starts a two-phase ALTER, which would run without it. Leave out the later "
-            "transaction that `kingbus binlogs search` lists with the same statement instead",
+            f"{gtid} only starts a two-phase ALTER, which would run without it",
             Reason.SKIP,
+            advice=Message(
+                "Leave out the later transaction that ",
+                suggest("binlogs search"),
+                " lists with the same statement instead",
+            ),
         )
     return found.place
 

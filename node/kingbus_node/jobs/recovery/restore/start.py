@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -26,33 +26,42 @@ from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.util.problems import AnyCause, Message, Text
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import MySQLError
 
 
 class NoBinlogsError(OperationError):
     """The readable binlogs do not reach from a copy's `position` to the target."""
 
-    def __init__(self, message: str, position: ExecutedSet | FilePosition) -> None:
-        super().__init__(message, Reason.POSITION)
+    def __init__(
+        self, summary: Text, position: ExecutedSet | FilePosition, *, cause: AnyCause = "", advice: Text = ""
+    ) -> None:
+        super().__init__(summary, Reason.POSITION, cause=cause, advice=advice)
         self.position = position
 
 
 @dataclass(frozen=True, slots=True)
 class ReplayStart:
-    """Where a replay starts. `position` has the MariaDB domains that the copy has without naming them."""
+    """Says where a replay starts on a copy of the source.
+
+    :ivar position: the copy's GTIDs. MariaDB's include the domains whose rows it has, though its own list lacks them
+    :ivar file: the binlog file in which the replay starts
+    :ivar at: the copy's binlog position, if its GTIDs do not say what it has. The replay then goes by position
+    """
 
     position: ExecutedSet
     file: FileInfo
-    at: FilePosition | None = None  # where the replay starts, if the GTIDs do not say what the copy has
+    at: FilePosition | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class LocatedTransaction:
-    """A MariaDB transaction: its `place` in the order of the log, and the GTIDs `before` it."""
+    """Says where the log has a MariaDB transaction."""
 
-    place: tuple[int, int]
-    before: MariadbState
-    starts_alter: bool
+    place: tuple[int, int]  # the log entry in which it ends, and its first event's number; sorts in the log's order
+    before: MariadbState  # the GTIDs just before it
+    starts_alter: bool  # it is the first half of a two-phase ALTER
 
 
 def find_replay_start(
@@ -62,13 +71,14 @@ def find_replay_start(
     is known to be in this history, in the same range as the target. Raises OperationError and StoreError.
     """
     if beyond := compare(gtids, restore.state).errant():
-        raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
+        raise _refusal(f"{name} has {beyond}, which the source did not have at the target", "Use an older backup")
     if at is not None:
         return ReplayStart(gtids, _file_at(restore, at, name), at)
     if restore.state.metadata.may_lack_anonymous(gtids):
         raise _refusal(
             f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
-            "has. Restore into an empty server, from a backup that `kingbus backup create` took"
+            "has",
+            Message("Restore into an empty server, from a backup that ", suggest("backup create"), " took"),
         )
     with restore.open_reader() as reader:
         try:
@@ -95,21 +105,24 @@ def _no_binlogs(
             raise error
         cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
     if cold is not None:
-        return NoBinlogsError(f"{name} needs older binlogs: {cold}. Or use a newer backup", position)
-    has = f"has {str(position) or 'no GTIDs'}"
-    other = "a newer"
+        return NoBinlogsError(f"{name} needs older binlogs", position, cause=cold, advice="Or use a newer backup")
     if isinstance(position, FilePosition):
         has = f"is at {position}"
         other = "another"
+    else:
+        has = f"has {str(position) or 'no GTIDs'}"
+        other = "a newer"
     return NoBinlogsError(
-        f"{name} {has}, and the archive has no unbroken binlogs from there to the target. Use {other} backup: "
-        "`kingbus archive verify` lists what can be restored",
+        f"{name} {has}, and the archive has no unbroken binlogs from there to the target",
         position,
+        advice=Message(f"Use {other} backup: ", suggest("archive verify"), " lists what can be restored"),
     )
 
 
 def has_gtid(gtids: ExecutedSet, gtid: str) -> bool:
-    return parse_single_gtid(gtids.flavor, gtid)[1](gtids)
+    """Return whether `gtids` include one GTID, which is given as text. Raises BinlogError if that is malformed."""
+    _, is_included_in = parse_single_gtid(gtids.flavor, gtid)
+    return is_included_in(gtids)
 
 
 def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
@@ -120,6 +133,7 @@ def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
     newest = position.newest(wanted.domain)
     if newest is None or newest.server == wanted.server:
         return position.has(wanted)
+    # MariaDB's sequence numbers need not ascend from one server to the next, so only the log tells their order.
     found = locate(restore, gtid)
     return found is None or not found.before.has(newest)
 
@@ -146,10 +160,11 @@ def _is_past(position: ExecutedSet, executed: ExecutedSet) -> bool:
     if isinstance(position, GtidSet):
         return not position.covers(executed)
     state = MariadbState.expect(executed)
-    return any(
-        (own := position.newest(domain)) is None or (state.has(own) and own != last)
-        for domain, last in state.position().items()
-    )
+    for domain, last in state.position().items():
+        own = position.newest(domain)
+        if own is None or (state.has(own) and own != last):  # the log has gone on after the server's last GTID
+            return True
+    return False
 
 
 def replays(restore: Restore, start: ReplayStart, skipped: Collection[str]) -> Callable[[str], bool]:
@@ -159,8 +174,10 @@ def replays(restore: Restore, start: ReplayStart, skipped: Collection[str]) -> C
     begun: set[int] = set()  # MariaDB's domains, in each of which all later transactions are replayed too
 
     def is_applied(gtid: str) -> bool:
-        if gtid in skipped or not gtid:  # a replay by GTID starts after all that have none
-            return not gtid and start.at is not None
+        if not gtid:  # a replay by GTID starts after all that have none
+            return start.at is not None
+        if gtid in skipped:
+            return False
         if isinstance(start.position, GtidSet):
             return not has_gtid(start.position, gtid)
         domain = MariadbGtid.parse(gtid).domain
@@ -193,6 +210,7 @@ def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
 
 
 def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
+    """Return the binlog file that has a position, or refuse the copy if the served log lacks that position."""
     with restore.open_reader() as reader:
         try:
             file = reader.file_by_name(at.file)
@@ -206,58 +224,82 @@ def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
 def _mysql_start(
     restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]
 ) -> ReplayStart:
+    """Return the start for a MySQL copy. Raises MySQLError if it needs binlogs that the log does not have."""
     abandoned = GtidSet.parse(restore.state.metadata.settings.accept_missing) - gtids - GtidSet.parse(",".join(skipped))
     if abandoned:
         raise _refusal(
-            f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows. "
-            "Leave them out with --skip-gtid, or stop before the switch"
+            f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows",
+            "Leave them out with --skip-gtid, or stop before the switch",
         )
     check_discarded(reader, gtids)
     return ReplayStart(gtids, find_start(reader, gtids))
 
 
 def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, name: str) -> ReplayStart:
-    own = gtids.position()
+    """Return the start for a MariaDB copy. Raises MySQLError if it needs binlogs that the log does not have.
 
-    def is_beyond(state: MariadbState) -> bool:
-        return not state.covers(MariadbState(own.values()))
-
-    def is_at(position: Iterable[MariadbGtid]) -> bool:
-        return all(own.get(gtid.domain) == gtid for gtid in position)
-
-    # A position lacks a deleted domain both before the domain's first use and after its deletion.
-    lacks_domain = MariadbState.expect(restore.state.executed).position().keys() - own.keys()
-    deleted = list(restore.deleted_domains()) if lacks_domain else []
-    unnamed = {last.domain for last, _ in deleted}
-    for last, before in deleted:
-        if last.domain in own:
-            continue
-        if is_beyond(before):
-            own[last.domain] = last
-        elif is_at(gtid for gtid in before.position().values() if gtid.domain not in unnamed):
-            raise _refusal(
-                f"cannot tell whether {name} has the transactions of the deleted domain {last.domain}. Use another "
-                f"backup, or if it has them, add {last} to the server's gtid_slave_pos"
-            )
+    MariaDB replays each domain that a position lacks from its beginning, so the position must name all that the copy
+    has rows of.
+    """
+    own = gtids.position()  # the copy's last GTID of each domain
+    _add_deleted_domains(restore, own, name)
     # A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
-    for domain, then in restore.domain_starts(besides=own):
-        if is_beyond(then):
+    for domain, at_first_use in restore.domain_starts(besides=own):
+        if _is_beyond(own, at_first_use):
             raise _refusal(
-                f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice. Add its "
-                "last GTID to the server's gtid_slave_pos"
+                f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice",
+                "Add its last GTID to the server's gtid_slave_pos",
             )
-    for switch in restore.state.metadata.settings.forced:
-        missing, then = map(MariadbState.parse, switch)
-        for domain, last in missing.position().items():
-            if own.get(domain) != last and (domain not in own or then.has(own[domain])):
-                raise _refusal(
-                    f"a forced source switch gave up the GTIDs up to {last}, which could overwrite newer rows, and "
-                    f"{name} is from before it. Use a newer backup, or stop before the switch"
-                )
+    _refuse_before_forced_switch(restore, own, name)
     position = Position(own)
     assume_forgotten_domains(reader, position)
     return ReplayStart(MariadbState(position.gtids.values()), start_file(reader, position))
 
 
-def _refusal(message: str) -> OperationError:
-    return OperationError(message, Reason.POSITION)
+def _add_deleted_domains(restore: Restore, own: dict[int, MariadbGtid], name: str) -> None:
+    """Add to a copy's position, `own`, each domain that the source had deleted before the copy was taken.
+
+    A position lacks a deleted domain both before the domain's first use and after its deletion. Only the other domains
+    tell which it is, so the copy is refused if it has just the GTIDs that they had at the deletion.
+    """
+    lacks_domain = MariadbState.expect(restore.state.executed).position().keys() - own.keys()
+    if not lacks_domain:
+        return
+    deleted = list(restore.deleted_domains())
+    deleted_ids = {last.domain for last, _ in deleted}
+    for last, at_deletion in deleted:
+        if last.domain in own:
+            continue
+        if _is_beyond(own, at_deletion):
+            own[last.domain] = last
+            continue
+        others = [gtid for gtid in at_deletion.position().values() if gtid.domain not in deleted_ids]
+        if all(own.get(gtid.domain) == gtid for gtid in others):
+            raise _refusal(
+                f"cannot tell whether {name} has the transactions of the deleted domain {last.domain}",
+                f"Use another backup, or if it has them, add {last} to the server's gtid_slave_pos",
+            )
+
+
+def _refuse_before_forced_switch(restore: Restore, own: dict[int, MariadbGtid], name: str) -> None:
+    """Refuse a copy at the position `own` if its replay would apply transactions that a forced switch gave up."""
+    for switch in restore.state.metadata.settings.forced:
+        given_up, at_switch = map(MariadbState.parse, switch)
+        for domain, last in given_up.position().items():
+            if own.get(domain) == last:  # it has them all
+                continue
+            if domain not in own or at_switch.has(own[domain]):
+                raise _refusal(
+                    f"a forced source switch gave up the GTIDs up to {last}, which could overwrite newer rows, and "
+                    f"{name} is from before it",
+                    "Use a newer backup, or stop before the switch",
+                )
+
+
+def _is_beyond(own: dict[int, MariadbGtid], state: MariadbState) -> bool:
+    """Return whether a copy's position has a GTID that the log did not have at `state`."""
+    return not state.covers(MariadbState(own.values()))
+
+
+def _refusal(summary: str, advice: Text) -> OperationError:
+    return OperationError(summary, Reason.POSITION, advice=advice)

@@ -12,7 +12,7 @@ refused unless one position separates the commits up to it from the later ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -42,7 +42,8 @@ from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.metadata import Metadata, StoredSource
 from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _MAX_SKEW: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
@@ -113,17 +114,37 @@ class _Transaction(NamedTuple):
 
     @property
     def before_option(self) -> str:
+        """The command-line option that stops before it."""
         return f"--before-gtid {shell_words(self.gtid)}" if self.gtid else f"--until-position {shell_words(self.start)}"
 
     @property
-    def search_advice(self) -> str:
-        return f"with `kingbus binlogs search` and use {'--before-gtid' if self.gtid else '--until-position'}"
+    def search_advice(self) -> Message:
+        """The words that follow "find the transaction" in an error."""
+        option = "--before-gtid" if self.gtid else "--until-position"
+        return Message("with ", suggest("binlogs search"), f" and use {option}")
 
     def may_be_relayed_commit_by(self, timestamp: int) -> bool:
         """Return whether another server may have committed it by `timestamp`, whenever it arrived."""
-        if self.relayed_since is None or self.relayed_since == self.time:
-            return self.relayed_since is not None and self.time <= timestamp
+        if self.relayed_since is None:  # the source itself has committed it
+            return False
+        if self.relayed_since == self.time:  # the binlog has its exact commit time
+            return self.time <= timestamp
         return self.relayed_since < timestamp < self.time - _MAX_TRANSIT
+
+
+class _AroundTime(NamedTuple):
+    """What a scan of the log has found around a target time.
+
+    :ivar last: the last transaction that was committed by then
+    :ivar following: the first that was committed later; None if the searched entries end before one
+    :ivar reset: a reset of the log or a forced switch between the two. The new source's older commits follow it
+    :ivar gap: describes the first gap in the archive between the two; '' if there is none
+    """
+
+    last: _Transaction | None
+    following: _Transaction | None
+    reset: _Transaction | None
+    gap: str
 
 
 class TargetResolver:
@@ -136,7 +157,8 @@ class TargetResolver:
         self._catalog = catalog
         self._flavor = flavor
         self._archive_end = last
-        self._first, self._last = 1, last  # the entries being searched: narrowed to avoid cold objects
+        self._first = 1  # the first and the last entry being searched: narrowed to avoid cold objects
+        self._last = last
         self._earliest = _NEVER  # the earliest arrival time seen among them, Unix microseconds
         self._cold: list[ColdObjectError] = []  # cold objects that the target is in or before, newest first
 
@@ -154,16 +176,20 @@ class TargetResolver:
             self._cold = []
             with suppress(_EarlierError, _LaterError):
                 return self._search(target, 1, last.last)
-        raise RestoreError(
-            f"cannot find the restore target: {cold}. Thaw any other cold objects between the backup and the target "
-            "too: `kingbus archive verify --list-cold` lists them"
-        ) from cold
+        advice = Message(
+            "Thaw any other cold objects between the backup and the target too: ",
+            suggest("archive verify --list-cold"),
+            " lists them",
+        )
+        raise RestoreError("cannot find the restore target", cause=cold, advice=advice) from cold
 
     def scan_start(self, timestamp: int) -> int:
         """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""
         first: int | None = 1
         while first is not None:
-            self._first, self._last, self._earliest = first, self._archive_end, _NEVER
+            self._first = first
+            self._last = self._archive_end
+            self._earliest = _NEVER
             try:
                 near = self._lower_bound(timestamp)
             except ColdObjectError as cold:  # old objects are often cold, and the time is probably later
@@ -178,7 +204,10 @@ class TargetResolver:
 
     def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
         """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before."""
-        self._first, self._last, self._earliest, self._untimed = first, last, _NEVER, (0, 0, 0)
+        self._first = first
+        self._last = last
+        self._earliest = _NEVER
+        self._untimed = (0, 0, 0)
         try:
             if target.timestamp is not None:
                 return self._find_time(target.timestamp)
@@ -204,52 +233,56 @@ class TargetResolver:
             raise
 
     def _find_time(self, timestamp: int) -> StopPosition | None:
+        """Return the position after all commits up to `timestamp`; None if the archive has no later commit."""
         near = self._lower_bound(timestamp)
         if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
+        if near is None:
+            begin = self._catalog.first_from(self._first) or 1
+        else:
+            begin = max(self._first, _first_start(near))
+        last, following, reset, gap = self._scan_to_time(begin, timestamp)
+        if following is None and self._last < self._archive_end:
+            raise _LaterError
+        if gap:
+            raise _gap_at_time(gap, last)
+        if following is None or reset is not None:
+            self._refuse_clock_step(last, timestamp)
+            return None if reset is None else StopPosition(reset.entry.index, None)
+        if following.uncertainty:
+            raise RestoreError(
+                f"cannot tell whether {following.name} was committed by that time",
+                cause=following.uncertainty,
+                advice=Message("If the time and time zone are right, find the transaction ", following.search_advice),
+            )
+        if near is None and last is None:  # the searched entries have no commit up to that time
+            if self._first > 1:
+                raise _EarlierError
+            self._refuse_late_commits(following, timestamp)
+            raise RestoreError(
+                f"the archive begins after that time, with {following.name} at {format_time(following.time // 1000)}"
+            )
+        self._refuse_late_commits(following, timestamp)
+        self._refuse_clock_step(last, timestamp)
+        return self._stop_before(following.entry, following.row, following.checksum)
+
+    def _scan_to_time(self, begin: int, timestamp: int) -> _AroundTime:
+        """Read the transactions from entry `begin` up to the first that was committed after `timestamp`."""
         last: _Transaction | None = None
-        reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
+        reset: _Transaction | None = None
         gap = ""
-        begin = self._catalog.first_from(self._first) or 1 if near is None else max(self._first, _first_start(near))
         for txn in self._transactions(begin):
             if isinstance(txn, str):
                 gap = gap or txn
-            elif txn.time <= timestamp:
+            elif txn.time <= timestamp:  # so any gap or reset that came before it does not matter
                 last = txn
                 reset = None
                 gap = ""
             elif txn.start is None:
                 reset = reset or txn
-            elif gap or reset is not None:
-                break
-            elif txn.uncertainty:
-                raise RestoreError(
-                    f"cannot tell whether {txn.name} was committed by that time: {txn.uncertainty}. If the time and "
-                    f"time zone are right, find the transaction {txn.search_advice}"
-                )
-            elif near is None and last is None:
-                if self._first > 1:
-                    raise _EarlierError
-                self._refuse_late_commits(txn, timestamp)
-                raise RestoreError(
-                    f"the archive begins after that time, with {txn.name} at {format_time(txn.time // 1000)}"
-                )
             else:
-                self._refuse_late_commits(txn, timestamp)
-                self._refuse_clock_step(last, timestamp)
-                return self._stop_before(txn.entry, txn.row, txn.checksum)
-        else:
-            if self._last < self._archive_end:
-                raise _LaterError
-        if gap:
-            hint = ""
-            if last is not None and last.start is not None:
-                hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
-            raise RestoreError(
-                f"the archive has a gap around that time: {gap}. {hint}`kingbus archive verify` lists the gaps"
-            )
-        self._refuse_clock_step(last, timestamp)
-        return None if reset is None else StopPosition(reset.entry.index, None)
+                return _AroundTime(last, txn, reset, gap)
+        return _AroundTime(last, None, reset, gap)
 
     def _refuse_clock_step(self, last: _Transaction | None, timestamp: int) -> None:
         """Raise RestoreError if `last` seems to precede `timestamp` only because the source's clock was set back.
@@ -263,22 +296,22 @@ class TargetResolver:
             near = self._last_arrived_by(timestamp)
             objects = filter(None, (near, self._object_at(self._first if near is None else near.last + 1)))
             around = chain.from_iterable(map(self._transactions_of, objects))
-            newest: _Transaction | None = None
+            newest: _Transaction | None = None  # the one with the latest commit time so far, of the same source
             for txn in chain(takewhile(lambda txn: txn.order < last.order, around), [last]):
-                if txn.relayed_since is not None or txn.source is None:
+                if txn.relayed_since is not None or txn.source is None:  # its time may be by another clock
                     continue
                 if newest is None or newest.source != txn.source or txn.time > newest.time:
                     newest = txn
-                elif txn.time <= min(timestamp, newest.time - _MAX_REORDERING) and (
-                    newest.time > timestamp or newest.arrived <= timestamp < txn.arrived
-                ):
+                elif _steps_back_over(timestamp, newest, txn):
                     raise RestoreError(
-                        f"that time is ambiguous, because the source's clock was set back: {newest.name} has the "
-                        f"commit time {format_time(newest.time // 1000)}, and the later {txn.gtid or txn.start} has "
-                        f"{format_time(txn.time // 1000)}. Find the transaction {txn.search_advice}"
+                        "that time is ambiguous, because the source's clock was set back",
+                        cause=f"{newest.name} has the commit time {format_time(newest.time // 1000)}, and the later "
+                        f"{txn.gtid or txn.start} has {format_time(txn.time // 1000)}",
+                        advice=Message("Find the transaction ", txn.search_advice),
                     )
 
     def _last_arrived_by(self, time: int) -> ObjectMetadata | None:
+        """Return the last object all of whose entries had reached the cluster by a time in Unix microseconds."""
         return self._last_where(
             lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= time, self._first, self._last
         )
@@ -296,10 +329,10 @@ class TargetResolver:
                         f"{stop.before_option} to have neither"
                     )
                 raise RestoreError(
-                    f"cannot tell whether {txn.name} was committed by that time: it began at "
-                    f"{format_time((txn.relayed_since or 0) // 1000)}, arrived through a replica at "
-                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times. Find the transaction "
-                    + txn.search_advice
+                    f"cannot tell whether {txn.name} was committed by that time",
+                    cause=f"it began at {format_time((txn.relayed_since or 0) // 1000)}, arrived through a replica at "
+                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times",
+                    advice=Message("Find the transaction ", txn.search_advice),
                 )
 
     def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
@@ -310,7 +343,8 @@ class TargetResolver:
         start = LogState.from_json(obj.snapshot)
         end = self._end_of_history(obj)
         if stop.gtid and not any(_next_gtids(start.executed, end, stop.source)):
-            return
+            return  # only the source itself writes from here on
+        # Read on until the transactions are clearly later than the target.
         while obj is not None:
             is_past = False
             for txn in self._transactions_of(obj):
@@ -320,12 +354,13 @@ class TargetResolver:
             obj = self._object_at(obj.last + 1)
             if is_past:
                 break
-        if obj is not None:
-            for gtid in _next_gtids(LogState.from_json(obj.snapshot).executed, end, stop.source):
-                if holder := self._last_where(
-                    partial(_lacks, parse_single_gtid(self._flavor, gtid)[1]), obj.first, self._last
-                ):
-                    yield from self._transactions_of(holder)
+        if obj is None:
+            return
+        # A server that lags may send an older transaction much later, so look up the next one of each.
+        for gtid in _next_gtids(LogState.from_json(obj.snapshot).executed, end, stop.source):
+            _, holds = parse_single_gtid(self._flavor, gtid)
+            if holder := self._last_where(partial(_lacks, holds), obj.first, self._last):
+                yield from self._transactions_of(holder)
 
     def _end_of_history(self, obj: ObjectMetadata) -> ExecutedSet | None:
         """Return the GTIDs at the end of the search range, or in the last snapshot before the next log reset."""
@@ -360,7 +395,13 @@ class TargetResolver:
             found = None
         if self._flavor is Flavor.MYSQL:
             changes = self._next_source(found or self._object_at(self._first))
-        low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
+        if found is None:
+            low = self._first
+            step = self._last
+        else:
+            low = found.last + 1
+            step = low - found.first
+        # Go forward in steps that double, and then bisect the last step.
         while (obj := self._object_at(low + step)) is not None and begins_before(obj):
             found = obj
             low = obj.last + 1
@@ -375,47 +416,64 @@ class TargetResolver:
         return (self._last_where(lambda other: _source_of(other) == source, obj.first, self._last) or obj).first
 
     def _find_gtid(self, text: str, *, before: bool) -> StopPosition:
-        try:
-            wanted, holds = parse_single_gtid(self._flavor, text)
-        except BinlogError as error:
-            raise RestoreError(str(error)) from error
-
-        candidates = {obj.first: obj for obj in self._candidates(partial(_lacks, holds)) if obj is not None}
-        if not candidates and self._first > 1:
-            raise _EarlierError
-        if not candidates:
-            raise RestoreError(f"{wanted} was executed before the archive begins")
-        reason = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs"
-        found = []
-        for obj in candidates.values():
-            for txn in self._transactions(max(self._first, _first_start(obj))):
-                if isinstance(txn, str):
-                    reason = f"{txn}. `kingbus archive verify` lists the gaps"
-                elif txn.last > obj.last:
-                    break
-                elif txn.gtid == wanted:
-                    found.append(txn)
-        if (
-            not found
-            and self._first > 1
-            and (self._history or min(map(_first_start, candidates.values())) < self._first)
-        ):
-            raise _EarlierError
-        if not found and self._last < self._archive_end:
-            raise _LaterError
-        if not found:
-            raise RestoreError(f"there is no transaction {wanted} in the archive: {reason}")
-        if len(found) > 1:
-            times = " and at ".join(format_time(0 if txn.uncertainty else txn.time // 1000) for txn in found)
-            raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
-        (txn,) = found
+        """Return the position after the transaction with this GTID, or the one `before` it."""
+        txn = self._transaction_with(text)
         if before:
             return self._stop_before(txn.entry, txn.row, txn.checksum)
         if txn.following:
             return self._stop_before(txn.entry, txn.following, txn.checksum)
         return StopPosition(txn.last + 1, None)
 
+    def _transaction_with(self, text: str) -> _Transaction:
+        """Return the transaction with a GTID, or refuse the GTID unless the archive has it exactly once."""
+        try:
+            wanted, holds = parse_single_gtid(self._flavor, text)
+        except BinlogError as error:
+            raise RestoreError(str(error)) from error
+        candidates = {obj.first: obj for obj in self._candidates(partial(_lacks, holds)) if obj is not None}
+        if not candidates:
+            if self._first > 1:
+                raise _EarlierError
+            raise RestoreError(f"{wanted} was executed before the archive begins")
+        found, gap = self._scan_for_gtid(wanted, candidates.values())
+        if not found:
+            raise self._missing_gtid(wanted, candidates.values(), gap)
+        if len(found) > 1:
+            times = " and at ".join(format_time(0 if txn.uncertainty else txn.time // 1000) for txn in found)
+            raise RestoreError(f"{wanted} was used more than once, at {times}", advice="use --until instead")
+        return found[0]
+
+    def _scan_for_gtid(self, wanted: str, objects: Iterable[ObjectMetadata]) -> tuple[list[_Transaction], str]:
+        """Return the transactions with a GTID that end in these objects, and the last gap that the scan met, or ''."""
+        found = []
+        gap = ""
+        for obj in objects:
+            for txn in self._transactions(max(self._first, _first_start(obj))):
+                if isinstance(txn, str):
+                    gap = txn
+                elif txn.last > obj.last:
+                    break
+                elif txn.gtid == wanted:
+                    found.append(txn)
+        return found, gap
+
+    def _missing_gtid(self, wanted: str, scanned: Iterable[ObjectMetadata], gap: str) -> Exception:
+        """Return the error for a GTID that the `scanned` objects lack. It may be outside the searched entries."""
+        # It may belong to an earlier history, or begin before the first searched entry.
+        if self._first > 1 and (self._history or min(map(_first_start, scanned)) < self._first):
+            return _EarlierError()
+        if self._last < self._archive_end:
+            return _LaterError()
+        summary = f"there is no transaction {wanted} in the archive"
+        verify = suggest("archive verify")
+        if gap:
+            return RestoreError(summary, cause=gap, advice=Message(verify, " lists the gaps"))
+        return RestoreError(
+            summary, advice=Message("if it is recent, retry after archive.interval. ", verify, " lists the GTIDs")
+        )
+
     def _find_position(self, position: FilePosition) -> StopPosition:
+        """Return the stop at a binlog position, or refuse a position that is not between two transactions."""
         obj = self._last_where(partial(starts_before, position), self._first, self._last)
         if obj is None and self._first > 1:
             raise _EarlierError
@@ -426,10 +484,12 @@ class TargetResolver:
         if entry is not None and entry.end_pos == position.offset:
             return StopPosition(entry.index + 1, None)
         if entry is None or (row := boundary_row(entry, position.offset)) is None:
-            raise RestoreError(
-                f"no transaction in the archive starts or ends at {position}. Use a position that `kingbus binlogs "
-                "search` prints. If it is recent, retry after archive.interval"
+            advice = Message(
+                "Use a position that ",
+                suggest("binlogs search"),
+                " prints. If it is recent, retry after archive.interval",
             )
+            raise RestoreError(f"no transaction in the archive starts or ends at {position}", advice=advice)
         if position.offset == FIRST_POSITION:  # keep the file's header: the log may have no earlier file
             if entry.event_count == 1:
                 return StopPosition(entry.index + 1, None)
@@ -442,7 +502,8 @@ class TargetResolver:
         """Yield the objects that may hold a GTID, which can recur after a log reset: each object with a reset, and
         between resets the last object whose initial state `lacks` the GTID.
         """
-        history, high = self._history, self._last
+        history = self._history
+        high = self._last
 
         def is_older(obj: ObjectMetadata) -> bool:
             return _metadata_of(obj).reset_file < history
@@ -450,7 +511,8 @@ class TargetResolver:
         while history and (begins := self._last_where(is_older, self._first, high)) is not None:
             yield begins
             yield self._last_where(lacks, begins.last + 1, high)
-            history, high = _metadata_of(begins).reset_file, begins.last
+            history = _metadata_of(begins).reset_file
+            high = begins.last
         yield self._last_where(lacks, self._first, high)
 
     def _last_where(self, fits: Callable[[ObjectMetadata], bool], low: int, high: int) -> ObjectMetadata | None:
@@ -485,7 +547,7 @@ class TargetResolver:
         """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps. Stop
         after the object that holds entry `end`.
         """
-        opened: Entry | None = None
+        opened: Entry | None = None  # the entry in which the current transaction starts
         for found in walk(self._catalog, index):
             if isinstance(found, str):
                 opened = None
@@ -499,20 +561,32 @@ class TargetResolver:
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
-                file = file if entry.meta.file is None else entry.meta.file.name
+                if entry.meta.file is not None:
+                    file = entry.meta.file.name
                 if entry.kind is Kind.STATE:
                     metadata |= entry.meta.json or {}
-                    changes = Metadata(entry.meta.json if entry.index >= index else None)
-                    if changes.accepted_purged and not changes.reset_file:
-                        yield "a source switch skipped transactions that the new source had purged"
-                    elif changes.reset_file or abandoned_in(changes):
-                        yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
-                elif entry.kind is Kind.DATA and entry.index >= index:
-                    opened = entry if entry.flags & Flag.FIRST else opened
+                if entry.index < index:
+                    continue
+                if entry.kind is Kind.STATE:
+                    yield from self._source_switch_in(obj, entry)
+                elif entry.kind is Kind.DATA:
+                    if entry.flags & Flag.FIRST:
+                        opened = entry
                     if entry.flags & Flag.LAST and opened is not None:
                         yield from self._transactions_in(opened, obj, entry, metadata.source, file)
             if obj.last >= min(end, self._last):
                 return
+
+    def _source_switch_in(self, obj: ObjectMetadata, entry: Entry) -> Iterator[_Transaction | str]:
+        """Yield a gap if a metadata entry skips transactions, or a marker if it resets the log or forces a switch."""
+        changes = Metadata(entry.meta.json)
+        if changes.accepted_purged and not changes.reset_file:
+            yield "a source switch skipped transactions that the new source had purged"
+        elif changes.reset_file or abandoned_in(changes):
+            time, uncertainty = self._commit_time(obj, entry, 0)
+            yield _Transaction(
+                entry, row=0, following=0, last=entry.index, checksum=False, gtid="", time=time, uncertainty=uncertainty
+            )
 
     def _transactions_in(
         self, entry: Entry, obj: ObjectMetadata, last: Entry, source: StoredSource, file: str
@@ -528,11 +602,21 @@ class TargetResolver:
             time, uncertainty = self._commit_time(obj, last, commit.time if commit.is_exact else commit.logged)
             is_relayed = bool(source.server_id) and int(events.server_id[row]) != source.server_id
             yield _Transaction(
-                entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
-                max(time, commit.logged), commit.time if is_relayed else None, source,
-                FilePosition(file, starts[row]), FilePosition(file, starts[following] if following else last.end_pos),
-                arrived,
-            )  # fmt: skip
+                entry=entry,
+                row=row,
+                following=following,
+                last=last.index,
+                checksum=checksum,
+                gtid=gtid_text(event, checksum) or "",
+                time=time,
+                uncertainty=uncertainty,
+                logged=max(time, commit.logged),
+                relayed_since=commit.time if is_relayed else None,
+                source=source,
+                start=FilePosition(file, starts[row]),
+                end=FilePosition(file, starts[following] if following else last.end_pos),
+                arrived=arrived,
+            )
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain ("" if it is not). `logged` is MySQL's commit
@@ -545,14 +629,22 @@ class TargetResolver:
             return logged, ""
         if arrived:
             return arrived, ""
-        if not self._untimed[0] <= entry.index <= self._untimed[1]:
-            following: ObjectMetadata | None = obj
-            end = None
-            while following is not None and end is None:
-                end = next(((index, at * 1000) for index, at in following.times if at and index >= entry.index), None)
-                following = self._object_at(following.last + 1)
-            self._untimed = (entry.index, *(end or (self._last, _NEVER)))
-        return self._untimed[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
+        latest = self._next_recorded_time(obj, entry.index)
+        return latest, "no time was recorded for it, as archiving was not set up yet or a node was restarting"
+
+    def _next_recorded_time(self, obj: ObjectMetadata, index: int) -> int:
+        """Return the first arrival time that was recorded from an entry of `obj` on; `_NEVER` if there is none."""
+        first, last, time = self._untimed
+        if first <= index <= last:
+            return time
+        following: ObjectMetadata | None = obj
+        found = None
+        while following is not None and found is None:
+            found = next(((timed, at * 1000) for timed, at in following.times if at and timed >= index), None)
+            following = self._object_at(following.last + 1)
+        last, time = found or (self._last, _NEVER)
+        self._untimed = (index, last, time)
+        return time
 
     def _stop_before(self, entry: Entry, row: int, has_checksum: bool) -> StopPosition:
         """Return the stop position before event `row` of an entry in which a transaction starts."""
@@ -590,6 +682,7 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
         return {}
 
     def is_after_target(change: Import) -> bool:
+        """Return whether an import began only after the target."""
         if target.timestamp is not None:
             return target.timestamp <= change.since.at * 1000
         if target.before:
@@ -608,6 +701,23 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
         elif change in known:
             unlogged -= change.after - change.before
     return Metadata.unlogged.to(str((unlogged | latest) - executed))
+
+
+def _gap_at_time(gap: str, last: _Transaction | None) -> RestoreError:
+    """Return the error for a target time in a gap of the archive. `last` is the last transaction before the gap."""
+    hint = ""
+    if last is not None and last.start is not None:
+        hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
+    advice = Message(hint, suggest("archive verify"), " lists the gaps")
+    return RestoreError("the archive has a gap around that time", cause=gap, advice=advice)
+
+
+def _steps_back_over(timestamp: int, earlier: _Transaction, later: _Transaction) -> bool:
+    """Return whether the source's clock was set back between two transactions, in a way that makes a time ambiguous."""
+    if later.time > min(timestamp, earlier.time - _MAX_REORDERING):
+        return False
+    # The later one seems to precede the time. But the earlier one follows it, or it lies between their arrivals.
+    return earlier.time > timestamp or earlier.arrived <= timestamp < later.arrived
 
 
 def _source_of(obj: ObjectMetadata) -> int:

@@ -15,6 +15,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.tls import TlsError
 from kingbus_node.serve.users import UsersError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.system import is_linux, needs_linux
 
 _MAX_ARCHIVE_WAIT: Final = 120.0
@@ -25,14 +26,14 @@ def workspace(name: str, parent: Path | None, server: Address | None, listen: Ad
     """Yield a temporary directory, and raise OperationError for a failure of the `server` or of the listener."""
     if not is_linux():  # a restore starts a node's serving processes
         advice = "Run this command on a Linux host, or as a Job with `kubectl kingbus`"
-        raise OperationError(f"{needs_linux('serving archived binlogs')}. {advice}")
+        raise OperationError(needs_linux("serving archived binlogs"), advice=advice)
     try:
         with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-", dir=parent) as directory:
             yield Path(directory)
     except ServerError as error:
-        raise OperationError(f"{server}: {error}") from error
+        raise OperationError(str(server), cause=error) from error
     except (TlsError, UsersError, ValueError) as error:
-        raise OperationError(str(error)) from error
+        raise OperationError(Message(error)) from error
     except OSError as error:
         if listen is None or error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
             raise

@@ -42,10 +42,12 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
 
 
 def _has(gtids: GtidSet) -> Callable[[LogState], bool]:
+    """Return a test of whether the log has all these GTIDs."""
     return lambda state: not gtids.beyond(state.executed)
 
 
 def _is_from(file: int) -> Callable[[LogState], bool]:
+    """Return a test of whether the log's source is the one that began with this binlog file, or a later one."""
     return lambda state: state.metadata.source.since_file >= file
 
 

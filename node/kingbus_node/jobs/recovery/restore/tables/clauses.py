@@ -49,6 +49,7 @@ class SqlText:
 
     @cached_property
     def writes(self) -> bool:
+        """Whether it may change rows."""
         return any(map(self.mentions, _WRITES))
 
     @cached_property
@@ -63,12 +64,15 @@ class SqlText:
     def calls(self) -> frozenset[TableName] | None:
         """The routines and packages that it may call; None if that cannot be told."""
         try:
-            names, tokens = set(called_functions(self.text, self.statement)), self.tokens()
+            names = set(called_functions(self.text, self.statement))
+            tokens = self.tokens()
             while tokens.has("CALL"):
                 tokens.advance()
-                names.update([tokens.name()] if tokens.at_name else [])
+                if tokens.at_name:
+                    names.add(tokens.name())
         except NotUnderstoodError:
             return None
+        # In a.b, the first name may be that of a MariaDB package in the default database.
         return frozenset({*names, *(TableName(self.statement.database, name.database) for name in names)})
 
     def foreign_keys(self, table: TableName) -> Iterator[KeyClause]:
@@ -80,7 +84,8 @@ class SqlText:
         while word := tokens.advance():
             if word == "CONSTRAINT":
                 name = tokens.identifier().lower() if tokens.at_name and tokens.token != "FOREIGN" else ""
-                name = name if tokens.token == "FOREIGN" else ""
+                if tokens.token != "FOREIGN":  # the name is that of another kind of constraint
+                    name = ""
             elif word == "REFERENCES":
                 yield KeyClause(name, tokens.name(table.database), frozenset(_cascading_changes(tokens)))
                 name = ""
@@ -115,7 +120,7 @@ class SqlText:
 
 
 def _cascading_changes(tokens: Tokens) -> Iterator[ChangeKind]:
-    """Read what follows the parent's name in a foreign key."""
+    """Read what follows the parent's name in a foreign key, and yield the changes that affect the child's rows."""
     if tokens.token == "(":
         tokens.skip_one()
     if tokens.skip("MATCH"):

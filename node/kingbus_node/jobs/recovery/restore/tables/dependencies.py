@@ -47,9 +47,10 @@ class Relation:
 
 
 class Dependencies:
-    """The schema so far, and the dependencies that its history has shown. All names in it are folded.
+    """Holds the schema so far, and the dependencies that its history has shown.
 
-    A statement's `gtid` is '' if it has none, as in the backup.
+    All names in it have passed through `fold`, which makes them lower case if the source ignores their case. A
+    statement's `gtid` is '' if it has none, as in the backup.
     """
 
     def __init__(self, fold: Callable[[TableName], TableName]) -> None:
@@ -114,7 +115,7 @@ class Dependencies:
         """Take account of any statement but the server's own BEGIN, COMMIT, SAVEPOINT and XA."""
         earlier = None
         try:
-            for text in statement.readings:
+            for text in statement.readings:  # the ways in which servers may read its text
                 parser = ChangeParser(text, statement)
                 changes = parser.changes()
                 if changes != earlier:
@@ -134,6 +135,10 @@ class Dependencies:
                 yield from ((child, key) for key in self.relations[child].keys if key.parent == parent)
 
     def _need(self, table: TableName, others: Iterable[TableName], need: Need, *, checked: bool = False) -> None:
+        """Note that a table needs `others`. The first reason stays, unless it is only `Need.PARENT`, the weakest.
+
+        `checked` says that the table must also be replayed with the source's foreign_key_checks.
+        """
         for other in map(self._fold, others):
             if other != table and self.needs[table].get(other, Need.PARENT) is Need.PARENT:
                 self.needs[table][other] = need
@@ -141,27 +146,18 @@ class Dependencies:
             self.checked.add(table)
 
     def _take_definition(self, parser: ChangeParser, tables: list[TableName], sql: SqlText, gtid: str) -> None:
+        """Apply a DDL statement to the schema. `parser` has read its beginning, and `tables` are those it changes."""
         match parser.verb, parser.kind:
-            case "CREATE" | "DROP", "DATABASE" | "SCHEMA" if tables:
-                self._remove([name for name in self.relations if name.database == tables[0].database], gtid)
+            case "CREATE" | "DROP", "DATABASE" | "SCHEMA" if tables:  # a CREATE changes tables only with OR REPLACE
+                self._drop_database(tables[0].database, gtid)
             case "CREATE", "FUNCTION" | "PROCEDURE" | "PACKAGE":
-                kind = parser.kind + " BODY" * parser.skip("BODY")
-                parser.skip("IF", "NOT", "EXISTS")
-                name = parser.name()
-                bodies = self._routines.setdefault(_lower(name), {})
-                if not parser.if_exists or kind not in bodies:
-                    bodies[kind] = _body(parser, sql, name.database)
+                self._create_routine(parser, sql)
             case "DROP", "FUNCTION" | "PROCEDURE":
                 self._routines.get(_lower(parser.name()), {}).pop(parser.kind, None)
-            case "CREATE", "TRIGGER" if tables and tables[0] in self.relations:
-                trigger = sql.trigger_events(), _body(parser, sql, tables[0].database)
-                self.relations[tables[0]].triggers[(parser.subject.table or "").lower()] = trigger
+            case "CREATE", "TRIGGER" if tables:
+                self._create_trigger(parser, tables[0], sql)
             case "DROP", "TRIGGER":
-                database = self._fold(parser.subject).database
-                trigger_name = (parser.subject.table or "").lower()
-                for name, relation in self.relations.items():
-                    if relation.triggers and name.database == database:
-                        relation.triggers.pop(trigger_name, None)
+                self._drop_trigger(parser.subject)
             case "CREATE" | "ALTER", "VIEW":
                 self.relations[tables[0]] = Relation(query=_body(parser, sql, sql.statement.database))
             case "CREATE", "TABLE" | "SEQUENCE":
@@ -169,19 +165,51 @@ class Dependencies:
             case "ALTER", "TABLE":
                 self._alter(tables[0], tables[1:], sql, gtid)
             case "RENAME", "TABLE" | "TABLES":
-                known = [self.relations[name] for name in tables if name in self.relations]
-                if gtid and known and all(relation.query for relation in known):
-                    self.view_renames[gtid] = tables
-                for old, new in zip(tables[::2], tables[1::2], strict=True):
-                    self._rename(old, new, gtid)
+                self._rename_all(tables, gtid)
             case "DROP", "TABLE" | "TABLES" | "SEQUENCE" | "VIEW" if not parser.temporary:
                 # With IF EXISTS, a name may be that of an object of the other kind, which stays.
                 self._remove([name for name in tables if self._is_view(name) == (parser.kind == "VIEW")], gtid)
+
+    def _drop_database(self, database: str | None, gtid: str) -> None:
+        self._remove([name for name in self.relations if name.database == database], gtid)
+
+    def _create_routine(self, parser: ChangeParser, sql: SqlText) -> None:
+        """Store the body of a function, a procedure or a package, unless IF NOT EXISTS keeps an earlier one."""
+        kind = parser.kind
+        if parser.skip("BODY"):
+            kind += " BODY"
+        parser.skip("IF", "NOT", "EXISTS")
+        name = parser.name()
+        bodies = self._routines.setdefault(_lower(name), {})
+        if not parser.if_exists or kind not in bodies:
+            bodies[kind] = _body(parser, sql, name.database)
+
+    def _create_trigger(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
+        if table in self.relations:
+            trigger = sql.trigger_events(), _body(parser, sql, table.database)
+            self.relations[table].triggers[(parser.subject.table or "").lower()] = trigger
+
+    def _drop_trigger(self, trigger: TableName) -> None:
+        """Remove a trigger. DROP TRIGGER does not name its table, so all of its database are searched."""
+        database = self._fold(trigger).database
+        trigger_name = (trigger.table or "").lower()
+        for name, relation in self.relations.items():
+            if relation.triggers and name.database == database:
+                relation.triggers.pop(trigger_name, None)
+
+    def _rename_all(self, names: list[TableName], gtid: str) -> None:
+        """Apply a RENAME TABLE, in whose `names` each old name is followed by the new one."""
+        known = [self.relations[name] for name in names if name in self.relations]
+        if gtid and known and all(relation.query for relation in known):
+            self.view_renames[gtid] = names
+        for old, new in zip(names[::2], names[1::2], strict=True):
+            self._rename(old, new, gtid)
 
     def _is_view(self, name: TableName) -> bool:
         return name in self.relations and self.relations[name].query is not None
 
     def _create(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
+        """Apply a CREATE TABLE or SEQUENCE. LIKE copies the parts and the versioning, but no foreign keys."""
         relation = Relation()
         if parser.like is not None:
             self._need(table, [parser.like], Need.COPY)
@@ -192,6 +220,7 @@ class Dependencies:
             self.relations[table] = relation
 
     def _alter(self, table: TableName, others: list[TableName], sql: SqlText, gtid: str) -> None:
+        """Apply an ALTER TABLE. `others` are its new name, or tables that it exchanges or converts partitions with."""
         relation = self.relations.get(table) or Relation()
         dropped = set(sql.dropped_keys())
         relation.keys = [key._replace(is_dropped=True) if key.name in dropped else key for key in relation.keys]
@@ -221,6 +250,7 @@ class Dependencies:
         self._link(table, relation)
 
     def _link(self, table: TableName, relation: Relation) -> None:
+        """Note that a table needs its parts and its parents, and make it known as their child."""
         self._need(table, relation.parts, Need.PART)
         for key in relation.keys:
             self._need(table, [key.parent], Need.PARENT)
@@ -233,6 +263,7 @@ class Dependencies:
         self._need(other, [one], Need.MOVE)
 
     def _rename(self, old: TableName, new: TableName, gtid: str) -> None:
+        """Give a table or a view its new name, also in the foreign keys that refer to it."""
         relation = self.relations.get(old)
         if not self._is_view(old):
             self._move_rows(old, new)
@@ -247,6 +278,7 @@ class Dependencies:
             self._link(new, relation)
 
     def _remove(self, names: Iterable[TableName], gtid: str) -> None:
+        """Take tables and views out of the schema, and remember the transaction that removed each table."""
         for name in names:
             if (relation := self.relations.pop(name, None)) is not None and relation.query is None:
                 self.removed[name] = gtid
@@ -297,23 +329,30 @@ class _Reach:
         self._seen: set[tuple[SqlText, bool]] = set()
 
     def add(self, changes: _Changes, sql: SqlText) -> None:
+        """Add a statement that makes these `changes`, with all that it sets off."""
         for table, kinds in changes.items():
             self._add_table(table, {*kinds} & _ROW_CHANGES)
         self._add_text(sql, writes=False)
 
     def _add_text(self, sql: SqlText, *, writes: bool) -> None:
+        """Add the tables that a text names and the routines that it calls. If it `writes`, it may write to each."""
         if (sql, writes) in self._seen:
             return
         self._seen.add((sql, writes))
         for table in sql.tables:
             self._add_table(self._fold(table), set(_ROW_CHANGES if writes else ()))
-        calls = self._routines if not self._routines or sql.calls is None else map(_lower, sql.calls)
+        if not self._routines:  # which saves parsing the text for calls
+            return
+        calls = self._routines if sql.calls is None else map(_lower, sql.calls)  # if unknown, it may call any
         for name in calls:
             for body in self._routines.get(name, {}).values():
                 self.obstacle = self.obstacle or f"may call the stored routine {name}"
                 self._add_text(body, writes=body.writes)
 
     def _add_table(self, table: TableName, kinds: set[ChangeKind]) -> None:
+        """Add a table with the triggers that these `kinds` of change fire, or a view with its query. A table that is
+        only read has no `kinds`.
+        """
         self.named.add(table)
         if kinds:
             self.written.setdefault(table, set()).update(kinds)

@@ -14,32 +14,47 @@ from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies, Need
 from kingbus_node.util.listing import list_some
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message, ProblemError
+from kingbus_node.util.suggestions import shell_words, suggest
 
 WHOLE_SERVER: Final = "Restore the whole server, without --table"
 _MAX_ADDED: Final = 1000  # tables; a filter tries each pattern on each new name
+
+
+class SystemTablesError(ProblemError, ValueError):
+    """A pattern names one of the server's own databases, such as mysql."""
 
 
 def parse_patterns(patterns: Sequence[str]) -> ReplayFilter:
     """Return the filter that allows the tables of ``--table``. Raises ValueError."""
     include = tuple(sorted(set(map(with_database, patterns))))
     for pattern in include:
-        if (database := (split_pattern(pattern)[0] or "").strip("`")).lower() in SYSTEM_SCHEMAS:
-            raise ValueError(f"{pattern!r}: the database {database} is the server's own. {WHOLE_SERVER}")
+        database = (split_pattern(pattern)[0] or "").strip("`")
+        if database.lower() in SYSTEM_SCHEMAS:
+            raise SystemTablesError(f"{pattern!r}: the database {database} is the server's own", advice=WHOLE_SERVER)
     return ReplayFilter(include, exclude=tuple(f"{database}.*" for database in SYSTEM_SCHEMAS))
 
 
 @dataclass(frozen=True, slots=True)
 class TableSelection:
-    """The tables of one restore."""
+    """Says which tables a restore loads and replays, and which of them stay on the server.
 
-    patterns: tuple[str, ...]  # the user's
-    chosen: AllowedTables  # by those
-    filter: ReplayFilter  # for the load and the replay
-    allowed: AllowedTables  # by that
-    added: Mapping[TableName, str]  # the tables that only `filter` allows, each with the reason
-    kept: Sequence[TableName]  # the tables at the target that stay on the server
-    ties: Sequence[str]  # the foreign keys between those and the others, as phrases
+    :ivar patterns: the values of ``--table``
+    :ivar chosen: tests whether those patterns match a table
+    :ivar filter: the filter for the load and the replay, which also allows the tables that the chosen ones need
+    :ivar allowed: tests whether that filter allows a table
+    :ivar added: the tables that only the replay needs, each with the reason
+    :ivar kept: the tables that stay at the end: the chosen ones, with their sequences and the parts of MERGE tables
+    :ivar ties: a phrase for each foreign key between a kept table and another one
+    """
+
+    patterns: tuple[str, ...]
+    chosen: AllowedTables
+    filter: ReplayFilter
+    allowed: AllowedTables
+    added: Mapping[TableName, str]
+    kept: Sequence[TableName]
+    ties: Sequence[str]
 
     @property
     def key(self) -> str:
@@ -61,33 +76,27 @@ class TableSelection:
 def select_tables(
     wanted: ReplayFilter, found: Dependencies, *, ignore_case: bool, must_exist: bool = True
 ) -> TableSelection:
-    """Return the selection for a result of `parse_patterns`. Raises OperationError."""
+    """Return the selection for a result of `parse_patterns`. Raises OperationError.
+
+    With `must_exist`, each pattern has to match a table at the target.
+    """
     chosen = AllowedTables(wanted, ignore_case=ignore_case)
     tables = [name for name, relation in found.relations.items() if relation.query is None and chosen.allows(name)]
-    for text in wanted.include if must_exist else ():
-        pattern = TablePattern.parse(text, ignore_case=ignore_case)  # a shadow table alone is no match
-        if not any(map(pattern.may_match, tables)):
-            raise _no_match(text, pattern, found)
+    if must_exist:
+        _refuse_unmatched(wanted, tables, found, ignore_case=ignore_case)
     # Without foreign_key_checks, a table needs no parent. But then nothing cascades either.
     added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=False)
     if any(map(allowed.allows, found.checked)):
         added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=True)
-    for table, problem in found.obstacles.items():
-        if None in table or allowed.allows(table):
-            what = "single tables" if table == ANY_TABLE else f"{table} by itself"
-            raise OperationError(
-                f"cannot restore {what}: {problem}. {WHOLE_SERVER}, or stop before it", Reason.FILTERED
-            )
-    lacks_parent = any(
-        not allowed.allows(other) for table, needs in found.needs.items() if allowed.allows(table) for other in needs
-    )
+    _refuse_obstacles(found, allowed)
+    checks_keys = not _lacks_parent(found, allowed)
     # The filter takes a view from before the log to be there, and would send its rename.
     renames = (gtid for gtid, names in found.view_renames.items() if any(map(allowed.allows, names)))
     kept = _with_parts(tables, found)
     return TableSelection(
         patterns=wanted.include,
         chosen=chosen,
-        filter=replace(_including(wanted, added), skip_gtids=tuple(renames), foreign_key_checks=not lacks_parent),
+        filter=replace(_including(wanted, added), skip_gtids=tuple(renames), foreign_key_checks=checks_keys),
         allowed=allowed,
         added={name: why for name, why in added.items() if name in found.relations or name in found.removed},
         kept=sorted(kept),
@@ -95,15 +104,45 @@ def select_tables(
     )
 
 
+def _refuse_unmatched(
+    wanted: ReplayFilter, tables: Sequence[TableName], found: Dependencies, *, ignore_case: bool
+) -> None:
+    """Refuse a pattern that matches none of the `tables` at the target."""
+    for text in wanted.include:
+        pattern = TablePattern.parse(text, ignore_case=ignore_case)  # a shadow table alone is no match
+        if not any(map(pattern.may_match, tables)):
+            raise _no_match(text, pattern, found)
+
+
+def _refuse_obstacles(found: Dependencies, allowed: AllowedTables) -> None:
+    """Refuse the restore if no filter can replay one of its tables, or a table whose name the log does not tell."""
+    for table, problem in found.obstacles.items():
+        if None in table or allowed.allows(table):
+            what = "single tables" if table == ANY_TABLE else f"{table} by itself"
+            raise OperationError(
+                f"cannot restore {what}: {problem}", Reason.FILTERED, advice=f"{WHOLE_SERVER}, or stop before it"
+            )
+
+
+def _lacks_parent(found: Dependencies, allowed: AllowedTables) -> bool:
+    """Return whether a restored table needs one that is not restored. That can only be a foreign key's parent."""
+    return any(
+        not allowed.allows(other) for table, needs in found.needs.items() if allowed.allows(table) for other in needs
+    )
+
+
 def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> OperationError:
+    """Return the error for a pattern without a match. It names the last removal of a table that would match."""
     problem = f"--table {text} matches no table at the target"
     for name, gtid in reversed(found.removed.items()):
         if pattern.may_match(name):
-            by_position = "--until-position with what `kingbus binlogs search` finds"
+            by_position = Message("--until-position with what ", suggest("binlogs search"), " finds")
             option = shell_words("--before-gtid", gtid) if gtid else by_position
             return OperationError(
-                f"{problem}: {name} was dropped or renamed earlier. To get it as it was then, use {option}",
+                problem,
                 Reason.FILTERED,
+                cause=f"{name} was dropped or renamed earlier",
+                advice=Message("To get it as it was then, use ", option),
             )
     hints = TableFilter((text,)).warnings() or ["Check its spelling and letter case. Views are not restored"]
     return OperationError(f"{problem}. {hints[0]}", Reason.FILTERED)
@@ -132,8 +171,9 @@ def _add_needed(
         for other, why in missing.items():
             if None in other or other in added:  # no pattern allows it
                 raise OperationError(
-                    f"the replay needs {other}, which cannot be restored by itself: {why}. {WHOLE_SERVER}",
+                    f"the replay needs {other}, which cannot be restored by itself: {why}",
                     Reason.FILTERED,
+                    advice=WHOLE_SERVER,
                 )
         added |= missing
         if len(added) > _MAX_ADDED:
@@ -145,6 +185,7 @@ def _add_needed(
 
 
 def _with_parts(tables: Sequence[TableName], found: Dependencies) -> set[TableName]:
+    """Return the tables, with the sequences and MERGE parts without which they cannot be opened."""
     kept = set()
     waiting = list(tables)
     while waiting:
@@ -155,6 +196,7 @@ def _with_parts(tables: Sequence[TableName], found: Dependencies) -> set[TableNa
 
 
 def _ties(kept: set[TableName], found: Dependencies) -> Iterator[str]:
+    """Yield a phrase for each foreign key of which only the child or only the parent is `kept`."""
     for child, relation in found.relations.items():
         for key in relation.keys:
             if not key.is_dropped and (child in kept) != (key.parent in kept):

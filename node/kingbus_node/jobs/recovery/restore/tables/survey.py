@@ -77,8 +77,10 @@ def follow_schema(
 
 
 def _read_log(found: Dependencies, events: Chunks, is_replayed: Callable[[str], bool], watch: _Watch) -> None:
+    """Enter the replayed statements in `found`, and the updates and deletions of rows, which may cascade."""
     name_of = lru_cache(_CACHED_NAMES)(mapped_name)
-    transaction, maps = None, dict[bytes, bytes]()  # its table definitions, by id
+    transaction = None
+    maps: dict[bytes, bytes] = {}  # its table definitions, by id
     for event in walk_events(events, _EVENTS):
         if event.transaction is not transaction:
             transaction = event.transaction
@@ -98,4 +100,4 @@ def _read_log(found: Dependencies, events: Chunks, is_replayed: Callable[[str], 
 
 
 def _refusal(problem: str) -> OperationError:
-    return OperationError(f"cannot restore single tables: {problem}. {WHOLE_SERVER}", Reason.FILTERED)
+    return OperationError(f"cannot restore single tables: {problem}", Reason.FILTERED, advice=WHOLE_SERVER)
