@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL: Final = 1.0
 _PORT: Final = 3307
+_NAMED_TOGETHER: Final = ("--skip-gtid", "--backup", "--accept-differences", "--dry-run", "--defaults-file")
+"""The options that share one error if --into is missing."""
 
 
 @click.command()
@@ -135,48 +138,40 @@ def restore(
     Without a target, the restore goes to the end of the archive. No running cluster is needed. If one is running, the
     command asks it which of several archives to use, and whether it is waiting for one of its servers to be restored.
     """
-    if into is None and (skip_gtid or backup is not None or accept_differences or job.dry_run or job.defaults_file):
-        raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")
-    if into is None and (tables or connections):
-        raise click.UsageError(f"{'--table' if tables else '--connections'} needs --into")
-    if into is None and source_defaults_file:
-        raise click.UsageError("--source-defaults-file needs --into")
-    if into is not None and sql is not None:
-        raise click.UsageError("give only one of --into and --sql")
-    if sql is not None and os.path.lexists(sql):
-        raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
+    _check_options(
+        into,
+        sql,
+        needing_into={
+            "--skip-gtid": bool(skip_gtid),
+            "--backup": backup is not None,
+            "--accept-differences": accept_differences,
+            "--dry-run": job.dry_run,
+            "--defaults-file": job.defaults_file is not None,
+            "--table": bool(tables),
+            "--connections": bool(connections),
+            "--source-defaults-file": source_defaults_file is not None,
+        },
+    )
     with needs_node_extra(), loading_modules():
         from kingbus_node.cli.restore_into import print_plan, print_restore
         from kingbus_node.jobs.changes.node_accounts import set_up_restored_source
-        from kingbus_node.jobs.recovery.restore.job import (
-            RestoreServerRequest,
-            ServeRequest,
-            restore_server,
-            serve_restore,
-        )
+        from kingbus_node.jobs.recovery.restore.job import RestoreServerRequest, ServeRequest, restore_server
         from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
-        from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
     target = _target(until, until_gtid, before_gtid, until_position)
     cache_dir = cache_dir or old_dir
-    try:
-        tables = parse_patterns(tables).include
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--table") from error
-    try:
-        address = None if listen is None else Address.parse(listen, _PORT)
-        server = None if into is None else Address.parse(into, MYSQL_PORT)
-    except ValueError as error:
-        raise click.ClickException(str(error)) from error
+    patterns = _table_patterns(tables)
+    address = _address(listen, _PORT)
+    server = _address(into, MYSQL_PORT)
     if server is None:
         serving = ServeRequest(target, address or Address("0.0.0.0", _PORT), cache_dir, one_time_user=sql is not None)
-        with (
-            job.running(again="Run the same command again") as context,
-            serve_restore(context, serving) as (recovery, statements),
-        ):
-            _show_serving(serving, recovery, statements, sql, form, context.observer)
+        _serve(job, serving, sql, form)
         return
     choices = RestoreRequest(
-        backup, skip_gtid, accept_differences=accept_differences, tables=tables, connections=connections
+        backup=backup,
+        skip=skip_gtid,
+        accept_differences=accept_differences,
+        tables=patterns,
+        connections=connections,
     )
     request = RestoreServerRequest(server, target, choices, address, cache_dir, source_defaults_file)
     with job.running(again=request.how_to_continue, script=False) as context:
@@ -185,9 +180,39 @@ def restore(
     print_restore(server, form, result)
 
 
+def _check_options(into: str | None, sql: Path | None, needing_into: Mapping[str, bool]) -> None:
+    """Refuse options that do not go together. `needing_into` says of each option of --into whether it is given."""
+    given = [option for option, is_given in needing_into.items() if is_given]
+    if into is None and given:
+        if given[0] in _NAMED_TOGETHER:
+            raise click.UsageError(f"{', '.join(_NAMED_TOGETHER[:-1])} and {_NAMED_TOGETHER[-1]} need --into")
+        raise click.UsageError(f"{given[0]} needs --into")
+    if into is not None and sql is not None:
+        raise click.UsageError("give only one of --into and --sql")
+    if sql is not None and os.path.lexists(sql):
+        raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
+
+
+def _table_patterns(tables: tuple[str, ...]) -> tuple[str, ...]:
+    from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
+
+    try:
+        return parse_patterns(tables).include
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--table") from error
+
+
+def _address(text: str | None, default_port: int) -> Address | None:
+    try:
+        return None if text is None else Address.parse(text, default_port)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from error
+
+
 def _target(
     until: str | None, until_gtid: str | None, before_gtid: str | None, until_position: str | None
 ) -> RestoreTarget:
+    """Return the target that the options name. Print a time as it was understood, because its zone may surprise."""
     from kingbus_node.binlog.position import FilePosition
     from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 
@@ -209,6 +234,17 @@ def _target(
         before=before_gtid is not None,
         position=position,
     )
+
+
+def _serve(job: JobOptions, request: ServeRequest, sql: Path | None, form: Format) -> None:
+    """Run the command without --into: serve the binlogs until Ctrl-C."""
+    from kingbus_node.jobs.recovery.restore.job import serve_restore
+
+    with (
+        job.running(again="Run the same command again") as context,
+        serve_restore(context, request) as (recovery, statements),
+    ):
+        _show_serving(request, recovery, statements, sql, form, context.observer)
 
 
 def _show_serving(
@@ -260,7 +296,7 @@ class _ProgressReporter:
         self._first_index: dict[str, int] = {}  # the log index at which each server was first seen
 
     def poll(self) -> None:
-        self._print("the archive", self._restore.last_error)
+        self._print("the archive", str(self._restore.last_error))
         for replica in self._restore.readers():
             self._print(f"{replica.host} (server_id {replica.server_id})", self._describe(replica), replica.identity)
 
@@ -271,12 +307,11 @@ class _ProgressReporter:
 
     def _describe(self, replica: ReplicaReport) -> str:
         if replica.last_seen:
-            return f"disconnected{f': {replica.error}' if replica.error else ''}"
+            return f"disconnected: {replica.error}" if replica.error else "disconnected"
         if replica.index >= self._restore.last:
             return "has received everything; the restore is complete when the wait statement returns"
         if not replica.file:
             return ""
-        first = self._first_index[replica.identity] = min(
-            replica.index, self._first_index.get(replica.identity, replica.index)
-        )
+        first = min(replica.index, self._first_index.get(replica.identity, replica.index))
+        self._first_index[replica.identity] = first
         return f"{100 * (replica.index - first) // (self._restore.last - first)} %"

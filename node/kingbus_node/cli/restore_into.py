@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, assert_never
 
 import click
 
@@ -13,7 +13,17 @@ from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.recovery.restore.job import RestoreResult
 from kingbus_node.jobs.recovery.restore.kept_mistakes import SHOWN, KeptMistakes
-from kingbus_node.jobs.recovery.restore.plan import RestorePlan
+from kingbus_node.jobs.recovery.restore.plan import (
+    ChangingPlan,
+    ClonePlan,
+    EarlierLoad,
+    LoadDumpPlan,
+    NothingToDoPlan,
+    Preparation,
+    ReplayOnlyPlan,
+    ReplayRange,
+    RestorePlan,
+)
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import has_gtid
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection
@@ -24,10 +34,12 @@ _SHOWN_TABLES: Final = 20
 
 
 def print_plan(server: Address, form: output.Format, plan: RestorePlan, restore: Restore) -> None:
-    lines = (
-        [] if restore.end is not None else [f"The archive ends at {restore.describe_end()}, and all of it is restored."]
-    )
-    for line in (*lines, *_describe(plan, server)):
+    """Print the plan. Beside JSON or YAML, it goes to standard error."""
+    lines = []
+    if restore.end is None:
+        lines.append(f"The archive ends at {restore.describe_end()}, and all of it is restored.")
+    lines += _describe(plan, server)
+    for line in lines:
         click.echo(output.printable(line), err=form != "table")
 
 
@@ -39,7 +51,7 @@ def print_restore(server: Address, form: output.Format, result: RestoreResult) -
         outcome = ["This was a dry run: nothing was changed."]
     else:
         what = server if plan.tables is None else f"{_list_tables(plan.tables)} on {server}"
-        outcome = [f"Restored {what} up to {str(plan.target) or 'before the first transaction'}."]
+        outcome = [f"Restored {what} up to {str(plan.replay.target) or 'before the first transaction'}."]
         outcome += _describe_kept(kept) if kept else ()
     output.print_result(_fields(server, result), form, "\n".join(map(output.printable, [*result.notes, *outcome])))
     if kept and not plan.request.accept_differences:
@@ -52,19 +64,20 @@ def print_restore(server: Address, form: output.Format, result: RestoreResult) -
 
 
 def _fields(server: Address, result: RestoreResult) -> dict[str, object]:
+    """Return the fields of ``-o json``, which docs/reference/restore.md lists."""
     plan = result.plan
     kept = result.kept or KeptMistakes({}, (), {})
     return {
         "server": str(server),
-        "action": "unchanged" if plan.is_done else "restored",
+        "action": "unchanged" if isinstance(plan, NothingToDoPlan) else "restored",
         "dry_run": result.kept is None,
         "backup": None if plan.dump is None else plan.dump.name,
-        "target": str(plan.target),
+        "target": str(plan.replay.target),
         "tables": None if plan.tables is None else [str(table) for table in plan.tables.kept],
-        "skipped": list(plan.skipped),
+        "skipped": list(plan.replay.skipped),
         "kept_changes": {**dict.fromkeys(map(str, kept.unknown)), **{str(name): n for name, n in kept.counts.items()}},
         "kept_rows": [{"table": str(row.table), "key": row.key, "gtid": row.gtid} for row in kept.rows],
-        "notes": list(result.notes),
+        "notes": [str(note) for note in result.notes],
     }
 
 
@@ -81,33 +94,56 @@ def _describe_kept(kept: KeptMistakes) -> Iterator[str]:
 
 
 def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
-    if plan.is_done:
-        yield f"{server} is already at the target."
-        return
+    """Yield the lines of a plan, in the order of its steps."""
+    match plan:
+        case NothingToDoPlan():
+            yield f"{server} is already at the target."
+        case LoadDumpPlan():
+            yield from _describe_opening(plan, server, keeps_data=plan.earlier_load is not EarlierLoad.NONE)
+            yield _describe_load(plan)
+            yield from _describe_replay(plan.replay)
+        case ClonePlan():
+            yield from _describe_opening(plan, server, keeps_data=False)
+            yield _describe_clone(plan.dump)
+            yield from _describe_replay(plan.replay)
+        case ReplayOnlyPlan():
+            yield from _describe_opening(plan, server, keeps_data=True)
+            if plan.replay.is_empty:
+                yield "  The replay is complete. Check the result, and change the settings back."
+            else:
+                yield from _describe_replay(plan.replay)
+        case unknown:
+            assert_never(unknown)
+
+
+def _describe_opening(plan: ChangingPlan, server: Address, *, keeps_data: bool) -> Iterator[str]:
+    """Yield the lines before the load. `keeps_data` says whether the plan keeps what an earlier run has loaded."""
     if plan.request.tables and plan.tables is None:
         yield "A clone has no single tables, and no dump can be used instead. So the whole server is restored."
     yield f"Plan for {server}:"
-    if plan.journal is not None:
-        continues = plan.dump is None or plan.is_loaded or plan.is_begun
-        yield "  Continue the unfinished restore." if continues else "  Delete the data of the unfinished restore."
+    if plan.preparation.journal is not None:
+        yield "  Continue the unfinished restore." if keeps_data else "  Delete the data of the unfinished restore."
     if plan.tables is not None:
         yield from _describe_tables(plan.tables)
-    if plan.variables.get("event_scheduler") == "ON":
+    yield from _describe_settings(plan.preparation)
+
+
+def _describe_settings(preparation: Preparation) -> Iterator[str]:
+    if preparation.variables.get("event_scheduler") == "ON":
         yield "  Turn event_scheduler off, and leave it off."
-    changes = [f"{name}={value or repr('')}" for name, value in plan.settings.items()]
-    if plan.journal is None or not plan.journal.server_id:
+    changes = [f"{name}={value or repr('')}" for name, value in preparation.settings.items()]
+    if preparation.journal is None or not preparation.journal.server_id:  # the server has its own settings
         yield f"  Until the end, lift all replication filters, and set {', '.join(['another server_id', *changes])}."
     elif changes:  # the others are still as the killed run has left them
         yield f"  Until the end, also set {', '.join(changes)}."
-    if plan.dump is not None:
-        yield _describe_load(plan, plan.dump)
-    if plan.dump is None and plan.has_replayed:
-        yield "  The replay is complete. Check the result, and change the settings back."
-        return
-    yield f"  Replay from {str(plan.start.at or plan.start.position) or 'the first transaction'} to {plan.target}."
-    if plan.system_zone is not None:
-        yield f"  Run its statements in the source's time zone, {plan.system_zone}."
-    if ahead := [gtid for gtid in plan.skipped if not has_gtid(plan.start.position, gtid)]:
+
+
+def _describe_replay(replay: ReplayRange) -> Iterator[str]:
+    start = replay.start
+    yield f"  Replay from {str(start.at or start.position) or 'the first transaction'} to {replay.target}."
+    if replay.system_zone is not None:
+        yield f"  Run its statements in the source's time zone, {replay.system_zone}."
+    if ahead := [gtid for gtid in replay.skipped if not has_gtid(start.position, gtid)]:
         yield f"  Leave out {', '.join(ahead)}."
 
 
@@ -123,16 +159,25 @@ def _list_tables(tables: TableSelection) -> str:
     return list_some([str(table) for table in tables.kept if tables.chosen.allows(table)], _SHOWN_TABLES)
 
 
-def _describe_load(plan: RestorePlan, dump: SqlDump | StoredClone) -> str:
-    if plan.is_loaded:
+def _describe_load(plan: LoadDumpPlan) -> str:
+    dump = plan.dump
+    if plan.earlier_load is EarlierLoad.COMPLETE:
         return f"  Keep backup {dump.name}, which is loaded already, and finish its comparison."
-    about = output.size(dump.size) if dump.taken is None else f"{output.utc(dump.taken)}, {output.size(dump.size)}"
-    if isinstance(dump, StoredClone):
-        login = f"The server restarts with the source's accounts, and this command goes on as {dump.login.user}"
-        return f"  Clone backup {dump.name} ({about}). {login}."
-    if plan.is_begun:
+    about = _time_and_size(dump)
+    if plan.earlier_load is EarlierLoad.PARTIAL:
         accounts = "It replaces the accounts" if plan.tables is None else "The accounts stay as they are"
         return f"  Load backup {dump.name} ({about}), except the tables that prove to be complete. {accounts}."
     if plan.tables is None:
         return f"  Load backup {dump.name} ({about}). It replaces the accounts."
     return f"  Load them from backup {dump.name} ({about}). The accounts stay as they are."
+
+
+def _describe_clone(clone: StoredClone) -> str:
+    login = f"The server restarts with the source's accounts, and this command goes on as {clone.login.user}"
+    return f"  Clone backup {clone.name} ({_time_and_size(clone)}). {login}."
+
+
+def _time_and_size(backup: SqlDump | StoredClone) -> str:
+    if backup.taken is None:  # a dump file
+        return output.size(backup.size)
+    return f"{output.utc(backup.taken)}, {output.size(backup.size)}"

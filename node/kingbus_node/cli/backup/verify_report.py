@@ -12,10 +12,12 @@ from kingbus_node.archive.backups import BackupKind
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.cli import output
 from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain
-from kingbus_node.jobs.recovery.restore.plan import RestorePlan
+from kingbus_node.jobs.recovery.restore.plan import NothingToDoPlan, RestorePlan
 from kingbus_node.jobs.recovery.restore.verify_backup import VerificationResult
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import counted
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _HELP: Final = "docs/tasks/verify-a-backup.md#if-a-verification-fails"
 
@@ -33,7 +35,7 @@ def _describe(chain: BackupChain, plan: RestorePlan, server: Address) -> Iterato
     first = chain.first
     last = chain.last
     yield f"Plan for {server}:"
-    if plan.journal is not None:
+    if not isinstance(plan, NothingToDoPlan) and plan.preparation.journal is not None:
         yield "  Delete the data of the last verification."
     details = f"{output.utc(first.started)}, {output.size(first.bytes)}"
     yield f"  Load backup {first.id} ({details}). It replaces the accounts, except for this login."
@@ -44,7 +46,8 @@ def _describe(chain: BackupChain, plan: RestorePlan, server: Address) -> Iterato
     if first.has_fingerprints:
         yield "  Compare with its fingerprints."
     if not chain.is_single:
-        yield f"  Replay from {str(plan.start.at or plan.start.position) or 'the first transaction'} to {plan.target}."
+        start = str(plan.start.at or plan.start.position) or "the first transaction"
+        yield f"  Replay from {start} to {plan.replay.target}."
         yield f"  Compare with the fingerprints of backup {last.id} ({output.utc(last.started)})."
 
 
@@ -55,7 +58,9 @@ def print_verification(result: VerificationResult, form: output.Format) -> None:
     for note in dict.fromkeys([*result.notes, *report.remarks]):
         click.echo(output.printable(note), err=True)
     if result.not_recorded:
-        warning = f"the result is not recorded, so `kingbus backup list` and status will lack it: {result.not_recorded}"
+        warning = Message(
+            "the result is not recorded, so ", suggest("backup list"), " and status will lack it: ", result.not_recorded
+        )
         click.echo(f"Warning: {output.printable(warning)}", err=True)
     subject = f"backup {record.backup}"
     if record.compared_with != record.backup:

@@ -17,16 +17,17 @@ must then equal the next backup.
 ``restore --into``, which loads with `jobs.copies.fill`, and replays with `dbserver.dba.settings` and
 `dbserver.dba.channel`:
 
-`plan`           the request and the plan
-`planner`        decides which backup is loaded, and where the replay starts
+`plan`           the request, and the four kinds of plan: load a dump, clone, only replay, nothing to do
+`planner`        checks the server, and makes the plan
+`choose_data`    decides whether the server keeps its data or gets a backup; `choose_dump` searches the backups
 `destination`    refuses a server that is in use, or has data that must not be lost
 `existing_data`  checks whether a replay can continue from the server's data
 `contents`       tells where a run begins or resumes; pure
-`into`           the steps
-`record`         the journal of an unfinished restore
+`into`           the steps of each kind of plan
+`record`         the journal of an unfinished restore; `cloned` carries it across a clone's restart
 `replay`         takes the server through the log, without the skipped transactions
 `kept_mistakes`  finds the rows in which a skipped transaction still has an effect
-`caveats`        warns of possible differences from the source that a restore cannot check
+`notes`          the notes at the end; `caveats` warns of differences from the source that a restore cannot check
 `tables`         ``--table``
 
 ``backup verify``, whose command is `cli.backup.verify`:
@@ -35,6 +36,23 @@ must then equal the next backup.
 `verify_backup`  the steps; `archive.verification_records` has the stored results
 
 A new cluster is bootstrapped from an archive by the node, in `admin.archive_bootstrap`.
+
+To add an option to ``restore --into``, as ``--connections`` shows:
+
+1. In `cli.restore`, declare it, list it in ``_check_options`` so that it needs ``--into``, and pass it to the
+   `RestoreRequest`. If it names a local file or directory, also list it in `cli.kubectl.arguments`.
+2. In `plan`, add a field with a default to `RestoreRequest`. ``backup verify`` and ``binlogs undo`` make requests too,
+   and keep that default. Each plan has its request, so `job` needs no change.
+3. Read the field where it acts: in `choose_data` or `choose_dump` for the choice of the backup, in `destination` for a
+   refusal, in `planner` for the server's temporary settings, and in `into` or `replay` for a step.
+4. If the printed plan or the result should show it, change `cli.restore_into`.
+5. Only if a resumed run must know its earlier value, add a field to the journal in `record`. Make it sparse, because
+   earlier releases refuse a journal with a field that they do not know.
+6. Describe it in ``docs/reference/restore.md`` and CHANGELOG.md, run ``make docs`` for ``docs/reference/cli.md``, and
+   test it in ``tests/integration/restore/test_restore_into.py``.
+
+A new kind of target goes into `cli.restore`, `target.RestoreTarget` with its search, and `cold_target` instead. No
+option goes into `script`, `script_checks` or `script_settings`.
 
 Tests: ``tests/unit/restore/``, ``tests/integration/restore/``.
 

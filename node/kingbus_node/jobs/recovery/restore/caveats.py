@@ -13,9 +13,12 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange
 from kingbus_node.store.source_variables import SourceVariables
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 def binlog_filter_warnings(source: SourceVariables | None) -> Iterator[str]:
+    """Yield a warning if the source keeps some databases out of its binlog, as with binlog_ignore_db."""
     if source is not None and source.binlog_filters:
         yield (
             f"Warning: the source has {source.binlog_filters}. The changes that this keeps out of its binlog cannot be "
@@ -34,12 +37,15 @@ def float_warnings(server: Queries) -> Iterator[str]:
         yield f"Warning: mysqldump and mariadb-dump round FLOAT values to six digits, as in {names}."
 
 
-def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[TableName], bool]) -> Iterator[str]:
+def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[TableName], bool]) -> Iterator[Message]:
+    """Yield a warning if the `replayed` statements add an AUTO_INCREMENT column to a restored table."""
     if tables := sorted({str(table) for table in map(numbered_table, replayed) if table and is_restored(table)}):
-        yield (
+        yield Message(
             f"Warning: a replayed ALTER TABLE has added an AUTO_INCREMENT column to {list_some(tables)}. A server "
             "numbers rows in the order in which it stores them, so a table that had no primary key can have other "
-            "numbers than on the source. A later backup has the source's, and `kingbus backup verify` compares the two."
+            "numbers than on the source. A later backup has the source's, and ",
+            suggest("backup verify"),
+            " compares the two.",
         )
 
 
@@ -52,8 +58,8 @@ def numbered_table(change: SchemaChange) -> TableName | None:
             return None
         tokens.skip("IF", "EXISTS")
         table = tokens.name()
-        is_adding = False
-        depth = 0
+        is_adding = False  # within an ADD clause
+        depth = 0  # of parentheses; only a comma outside them ends a clause
         follows_name = False  # a column can be called serial, too
         while token := tokens.advance():
             depth += {"(": 1, ")": -1}.get(token, 0)

@@ -24,20 +24,28 @@ from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP
 from kingbus_node.jobs.recovery.restore.foreign_data import find_foreign_data
-from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.jobs.recovery.restore.plan import RestoreRequest, UnfinishedRestore
 from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 class Destination:
-    """The state of one server, read once. Methods raise OperationError, ServerError and StoreError."""
+    """Reads the state of the server to restore into, and refuses it where a restore would do harm.
+
+    Methods raise OperationError, ServerError and StoreError. Their `end` is the source's GTIDs at the target.
+
+    :ivar journal: the record of an unfinished restore, if there is one
+    :ivar clone_note: is there if a clone has restarted the server, and no run has written the journal again since
+    """
 
     def __init__(
-        self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
+        self, restore: Restore, session: DbaSession, request: RestoreRequest, clone_note: CloneNote | None = None
     ) -> None:
-        """`note`: that of a clone which this run has just made."""
+        """`clone_note` is given if this run has just cloned the server."""
         self._restore = restore
         self._session = session
         self._request = request
@@ -48,20 +56,28 @@ class Destination:
         if self.journal is not None and self.journal.server_id not in ("", self.variables["server_id"]):
             # It has restarted, and so has its own settings again.
             self.journal = replace(self.journal, server_id="", settings={}, filters={})
-        self.note = note or CloneNote.read(session)
-        if self.note is not None:
-            self.journal = self._journal_of_clone(self.note)
+        self.clone_note = clone_note or CloneNote.read(session)
+        if self.clone_note is not None:
+            self.journal = self._journal_of_clone(self.clone_note)
+
+    @property
+    def unfinished(self) -> UnfinishedRestore | None:
+        """What an earlier run has left on the server, if there was one."""
+        return None if self.journal is None else UnfinishedRestore(self.journal, self.clone_note)
 
     def _journal_of_clone(self, note: CloneNote) -> RestoreJournal:
         """Return the journal that a clone has deleted. The GTIDs were reset before it began, so any are the copy's."""
         journal = note.as_journal()
         if self.journal is not None:
-            journal.server_id, journal.settings = self.journal.server_id, self.journal.settings | journal.settings
+            journal.server_id = self.journal.server_id
+            journal.settings = self.journal.settings | journal.settings
         if self.is_clone_of(note.backup):
-            journal.phase, journal.start = Phase.LOADED, str(self.position())
+            journal.phase = Phase.LOADED
+            journal.start = str(self.position())
         return journal
 
     def find_clone(self, backup_id: str) -> Backup | None:
+        """Return the backup with this id if it is a clone and its manifest is readable; else None."""
         catalog = self._restore.catalog
         try:
             backup = BackupStore(catalog.bucket, catalog.keys).get(backup_id)
@@ -70,12 +86,17 @@ class Destination:
         return backup if backup.kind is BackupKind.CLONE else None
 
     def is_clone_of(self, backup_id: str) -> bool:
+        """Return whether a backup is a clone, and the server has its GTIDs and no others."""
         backup = self.find_clone(backup_id)
         return backup is not None and not bounds_problem(backup, self._session, self._restore.state)
 
     def position(self) -> ExecutedSet:
-        """Return the GTIDs that describe the server's data."""
-        if self.note is not None:
+        """Return the GTIDs that describe the server's data.
+
+        MariaDB has two lists: gtid_slave_pos, and the state of its own binlog. The second counts only if the first is
+        empty. If both have GTIDs and the binlog is ahead, the server is refused.
+        """
+        if self.clone_note is not None:
             return with_abandoned(read_position(self._session), self._restore.state)
         if not self._session.dialect.has_separate_position:
             return read_position(self._session)
@@ -94,7 +115,7 @@ class Destination:
 
     def foreign_data(self, next_backup: str) -> list[TableName]:
         """Return the objects that somebody else has created since an earlier run loaded a backup."""
-        if self.journal is None or not self.journal.backup or self.note is not None:  # a new clone is read-only
+        if self.journal is None or not self.journal.backup or self.clone_note is not None:  # a new clone is read-only
             return []
         return find_foreign_data(self._restore, self._session, self.journal, next_backup)
 
@@ -123,7 +144,7 @@ class Destination:
             )
 
     def refuse_own_writes(self, end: ExecutedSet) -> None:
-        """Refuse a server with transactions that no source had."""
+        """Refuse a server with transactions that no source had, and say how to reset its GTIDs."""
         session = self._session
         dialect = self._session.dialect
         position = read_position(session)
@@ -150,6 +171,7 @@ class Destination:
         )
 
     def refuse_writes_since_load(self, end: ExecutedSet) -> None:
+        """Refuse a server that a client has written to since an earlier run loaded it. Only GTIDs can show that."""
         assert self.journal is not None
         if not self.journal.position and self.journal.phase is not Phase.LOADING:
             try:
@@ -170,22 +192,29 @@ class Destination:
                 )
         elif not journal.spare:
             raise OperationError(
-                f"`kingbus restore --into` has not finished on {self._name}. Use another server", Reason.UNFINISHED
+                Message(suggest("restore --into"), f" has not finished on {self._name}"),
+                Reason.UNFINISHED,
+                advice="Use another server",
             )
         elif self._request.backup == NO_BACKUP:
             raise OperationError(
-                f"{self._name} has only what `kingbus backup verify` has left. Load a backup", Reason.BACKUP
+                Message(f"{self._name} has only what ", suggest("backup verify"), " has left"),
+                Reason.BACKUP,
+                advice="Load a backup",
             )
         else:
             self.refuse_writes_since_load(end)
 
     def check_journal_for_tables(self, end: ExecutedSet) -> None:
+        """Refuse ``--table`` on a server with another kind of unfinished restore, or with writes since its load."""
         if self.journal is None:
             return
         if not self.journal.tables:  # its accounts may be half replaced
-            command = "`kingbus backup verify`" if self.journal.spare else "an unfinished restore of the whole server"
+            command = suggest("backup verify") if self.journal.spare else "an unfinished restore of the whole server"
             raise OperationError(
-                f"{self._name} has what {command} has left. For --table, use another server", Reason.UNFINISHED
+                Message(f"{self._name} has what ", command, " has left"),
+                Reason.UNFINISHED,
+                advice="For --table, use another server",
             )
         self.refuse_writes_since_load(end)
 

@@ -29,7 +29,9 @@ from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Rest
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.startup import free_large_buffers
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 1.0
@@ -38,28 +40,35 @@ _FROM_A_DUMP: Final = RestoreRequest(takes_clones=False)
 
 @dataclass(frozen=True, slots=True)
 class RestoreServerRequest:
+    """Says what ``restore --into`` does: which `server` it takes to which `target`, and with which `choices`."""
+
     server: Address
     target: RestoreTarget
     choices: RestoreRequest
     listen: Address | None = None  # None for a free port that the server can reach
-    cache_dir: Path | None = None
-    source_defaults_file: Path | None = None
+    cache_dir: Path | None = None  # for downloaded binlogs; None for the system's temporary directory
+    source_defaults_file: Path | None = None  # the login that works once a backup has replaced the accounts
 
     @property
     def how_to_continue(self) -> str:
+        """The advice after an interruption. With ``--table``, the server keeps its own accounts."""
         again = "Run the same command again to continue"
         return again if self.choices.tables else f"{again}; once a backup is loaded, it needs the source's login"
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreResult:
+    """Holds the plan that was carried out, the notes for the user, and the rows that keep a skipped change."""
+
     plan: RestorePlan
-    notes: Sequence[str]
+    notes: Sequence[Text]
     kept: KeptMistakes | None = None  # None after a dry run
 
 
 @dataclass(frozen=True, slots=True)
 class ServeRequest:
+    """Says what ``restore`` without ``--into`` serves, and where."""
+
     target: RestoreTarget
     listen: Address
     cache_dir: Path | None = None
@@ -77,8 +86,9 @@ def restore_server(
     `set_up_source` is called at the end if the server is one of a cluster that waits for its source to be restored.
     """
     config = context.archive_config
-    login = context.login
-    logins = [login, *map(Login.read, filter(None, [request.source_defaults_file]))]
+    logins = [context.login]  # tried in turn, because an earlier run may have loaded the source's accounts
+    if request.source_defaults_file is not None:
+        logins.append(Login.read(request.source_defaults_file))
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
     if not choices.tables:
         choices = replace(choices, awaits_source=partial(_awaits_source, context))
@@ -98,7 +108,7 @@ def restore_server(
                 notes = into.run(plan, config.serve, request.listen, directory)
             except CloneFailedError as refusal:
                 plan = _plan_dump_instead(into, choices, refusal)
-                context.observer.note(f"A dump is loaded instead, because {refusal}.")
+                context.observer.note(Message("A dump is loaded instead, because ", refusal, "."))
                 show_plan(plan, restore)
                 notes = into.run(plan, config.serve, request.listen, directory)
             if set_up_source is not None and choices.is_awaited(request.server):
@@ -106,7 +116,7 @@ def restore_server(
             return RestoreResult(plan, notes, into.kept_mistakes(plan))
         except Disconnected as error:
             raise OperationError(
-                f"lost the connection to {request.server}: {error}. {request.how_to_continue}"
+                f"lost the connection to {request.server}", cause=error, advice=request.how_to_continue
             ) from error
 
 
@@ -117,7 +127,7 @@ def _awaits_source(context: JobContext) -> bool:
     try:
         archive = context.client.archive()
     except AdminError as error:
-        context.observer.note(f"Cannot ask the cluster whether it waits for this restore: {error}")
+        context.observer.note(Message("Cannot ask the cluster whether it waits for this restore: ", error))
         return False
     if archive.url is None:
         context.observer.note("No leader reports an archive. If the cluster is starting, run this again later.")
@@ -144,6 +154,7 @@ def serve_restore(context: JobContext, request: ServeRequest) -> Iterator[tuple[
 
 
 def _find_target(context: JobContext, target: RestoreTarget, directory: Path, choices: RestoreRequest) -> Restore:
+    """Return the log that ends at the target. The caller closes it."""
     settings = context.archive_config.archive
     if settings.url is not None:  # otherwise the next line says what is missing
         context.observer.note_once(f"Searching for the stop position in {settings.url} …")
@@ -164,7 +175,8 @@ def await_target(
 
     patience = upload_wait(context.archive_config.archive)
     if target.timestamp is not None:  # what was committed by then is archived by now, if it ever will be
-        patience += min(0.0, target.timestamp / 1e6 - time.time())
+        age = time.time() - target.timestamp / 1e6
+        patience -= max(0.0, age)
     missing = NotArchivedError("the target is not archived yet")
     for _ in polling(patience, _POLL_INTERVAL, pause):
         try:
@@ -176,10 +188,14 @@ def await_target(
 
 def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
     """Return the restore, unless commits before its target time may be missing from the archive."""
-    if target.timestamp is None or restore.end is not None or restore.state.timestamp * 1_000_000 > target.timestamp:
+    if target.timestamp is None or restore.end is not None:  # the latter: the archive has a commit after the target
+        return restore
+    if restore.state.timestamp * 1_000_000 > target.timestamp:  # it has another event after the target
         return restore
     with closing(restore):
         raise NotArchivedError(
-            f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed more. "
-            "See `kingbus archive status`, or to restore all that is archived, leave out --until"
+            f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed more",
+            advice=Message(
+                "See ", suggest("archive status"), ", or to restore all that is archived, leave out --until"
+            ),
         )

@@ -27,7 +27,7 @@ _POLL_INTERVAL: Final = 0.02
 
 
 class Listener:
-    """The listener for one server, which ends with the `Restore`. Methods raise OperationError and ServerError."""
+    """Serves the log to one server, until the `Restore` ends. Methods raise OperationError and ServerError."""
 
     def __init__(
         self,
@@ -43,7 +43,8 @@ class Listener:
         local = session.connection.local_host
         listen = listen or Address(local, 0)
         tables = None if plan.tables is None else plan.tables.filter
-        options = replace(serve_options(serve, listen, directory, account), system_zone=plan.system_zone, tables=tables)
+        options = serve_options(serve, listen, directory, account)
+        options = replace(options, system_zone=plan.replay.system_zone, tables=tables)
         try:
             supervisor = restore.serve(options)
         except OSError as error:
@@ -71,7 +72,7 @@ class Listener:
                 raise OperationError(
                     f"another client has deleted the replication channel on {self._session.address}", Reason.REPLICATION
                 )
-            if status.source.server_id:
+            if status.source.server_id:  # it has logged in
                 break
             self.check_connecting(status, waited)
         self._channel.remove()

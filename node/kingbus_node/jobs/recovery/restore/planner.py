@@ -1,20 +1,20 @@
-"""Decide which backup ``restore --into`` loads, and where its replay starts. Nothing here changes the server."""
+"""Makes the plan of ``restore --into``. Nothing here changes the server.
+
+The planner checks that the server may be written to, lets `choose_data` find the data on which the replay begins, and
+returns the kind of plan that fits this data.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from typing import assert_never
 
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
-from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import (
     check_fixed_settings,
@@ -23,304 +23,205 @@ from kingbus_node.dbserver.dba.settings import (
     working_settings,
 )
 from kingbus_node.jobs.copies.clone import StoredClone
-from kingbus_node.jobs.copies.dump_contents import DumpContents
-from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load, preferred_dump
+from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load
 from kingbus_node.jobs.copies.inventory import refuse_foreign
 from kingbus_node.jobs.copies.load import find_client
-from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use
 from kingbus_node.jobs.copies.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
-from kingbus_node.jobs.recovery.restore.choose_dump import choose_dump
+from kingbus_node.jobs.recovery.restore.choose_data import DataChoice, DataChooser
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.cold_plan import ColdCheck
-from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP, ServerContents, classify_contents
 from kingbus_node.jobs.recovery.restore.destination import Destination
-from kingbus_node.jobs.recovery.restore.existing_data import ExistingData
-from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.plan import (
+    ClonePlan,
+    EarlierLoad,
+    LoadDumpPlan,
+    NothingToDoPlan,
+    Preparation,
+    ReplayOnlyPlan,
+    ReplayRange,
+    RestorePlan,
+    RestoreRequest,
+)
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.skipping import gtids_to_skip
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, check_binlogs, find_replay_start
-from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns
-from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, list_tables
-from kingbus_node.jobs.recovery.restore.tables.survey import survey_tables
+from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 
 
 class RestorePlanner:
-    """Makes the plan for one server."""
+    """Makes the plan for one server. Methods raise OperationError, ServerError and StoreError."""
 
     def __init__(
-        self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
+        self, restore: Restore, session: DbaSession, request: RestoreRequest, clone_note: CloneNote | None = None
     ) -> None:
-        """`note`: that of a clone which this run has just made."""
+        """Read the server's state. `clone_note` is given if this run has just cloned the server."""
         self._restore = restore
         self._session = session
         self._request = request
-        self._last = restore if request.onward is None else request.onward.last
+        self._whole_log = restore if request.onward is None else request.onward.last  # up to the last target
         self._name = str(session.address)
-        self._server = Destination(restore, session, request, note)
-        self._existing = ExistingData(restore, session, request, self._server)
-        self._cold = ColdCheck(self._last, session, request)
-
-    def after_clone(self, plan: RestorePlan) -> RestorePlan:
-        """Return the rest of a plan whose clone has restarted the server. Raises as `plan`."""
-        assert self._server.journal is not None
-        start = plan.start
-        if self._server.journal.phase is Phase.LOADED:
-            start = find_replay_start(self._restore, self._server.position(), self._name, plan.skipped)
-        exact = exact_settings(self._server.variables, stored_variables(self._restore.state.metadata))
-        return replace(
-            plan,
-            start=start,
-            dump=None,
-            journal=self._server.journal,
-            note=self._server.note,
-            variables=self._server.variables,
-            settings=working_settings(self._session, self._server.variables, parallel=True) | exact,
-            fragile=bool(exact),
-        )
+        self._server = Destination(restore, session, request, clone_note)
+        self._cold = ColdCheck(self._whole_log, session, request)
 
     def plan(self) -> RestorePlan:
-        """Raises OperationError, ServerError and StoreError, such as ThawNeededError."""
+        """Return the plan, after checking that the archive has all that it needs. Also raises ThawNeededError."""
         with self._cold.explaining_failures():
-            plan = self._plan()
-            # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
-            if not (self._session.observer.dry_run and plan.dump is not None and is_backup_id(plan.dump.name)):
-                name = self._name if plan.dump is None else plan.dump.name
-                check_binlogs(self._restore, plan.start, name, self._session.tick)
-        if not plan.is_done:
-            self._cold.require_readable(None if plan.is_loaded else plan.dump, plan.start)
+            plan = self._make_plan()
+            self._check_binlogs(plan)
+        if isinstance(plan, LoadDumpPlan) and plan.earlier_load is EarlierLoad.COMPLETE:
+            self._cold.require_readable(None, plan.start)  # the dump is not read again
+        elif not isinstance(plan, NothingToDoPlan):
+            self._cold.require_readable(plan.dump, plan.start)
         return plan
 
-    def _plan(self) -> RestorePlan:
-        session = self._session
+    def after_clone(self, plan: ClonePlan) -> ReplayOnlyPlan:
+        """Return the rest of a plan whose clone has restarted the server, which now has other GTIDs and settings."""
+        server = self._server
+        assert server.journal is not None
+        replay = plan.replay
+        if server.journal.phase is Phase.LOADED:  # otherwise the clone has failed, which the caller reports
+            start = find_replay_start(self._restore, server.position(), self._name, replay.skipped)
+            replay = replace(replay, start=start)
+        preparation = Preparation(
+            unfinished=server.unfinished,
+            foreign=plan.preparation.foreign,
+            variables=server.variables,
+            exact_settings=exact_settings(server.variables, self._source_variables()),
+            working_settings=working_settings(self._session, server.variables, parallel=True),
+        )
+        return ReplayOnlyPlan(plan.request, replay, preparation, tables=None)
+
+    def _make_plan(self) -> RestorePlan:
+        """Check the server, choose the data, and return the kind of plan for that choice."""
+        request = self._request
+        end = self._target_gtids()
+        self._check_server(end)
+        skipped = gtids_to_skip(self._restore, self._session, request.skip, end)
+        choice = DataChooser(self._restore, self._session, request, self._server, self._cold, skipped, end).choose()
+        foreign = self._check_foreign_data(choice)
+
+        if isinstance(choice.backup, SqlDump):
+            client = find_client(self._session)
+            earlier_load = self._earlier_load(choice.backup, choice.tables)
+            preparation = self._preparation(choice.start, end, foreign)
+            replay = self._replay_range(choice.start, end, skipped)
+            return LoadDumpPlan(request, replay, preparation, choice.tables, choice.backup, client, earlier_load)
+
+        preparation = self._preparation(choice.start, end, foreign)
+        replay = self._replay_range(choice.start, end, skipped)
+        if isinstance(choice.backup, StoredClone):
+            return ClonePlan(request, replay, preparation, choice.backup)
+        if self._is_finished(choice, end):
+            return NothingToDoPlan(request, replay, choice.tables)
+        return ReplayOnlyPlan(request, replay, preparation, choice.tables)
+
+    def _target_gtids(self) -> ExecutedSet:
+        """Return the source's GTIDs at the target. Refuse a MySQL server for MariaDB's binlogs, and the reverse."""
         state = self._restore.state
-        variables = self._server.variables
-        end = state.executed
-        flavor = session.dialect.flavor
-        if end is None or flavor is not state.flavor:
+        flavor = self._session.dialect.flavor
+        if state.executed is None or flavor is not state.flavor:
             raise OperationError(
                 f"{self._name} is a {flavor} server, but the binlogs are from {state.flavor}", Reason.SETTINGS
             )
-        # A clone has its donor's channels, but has not started them.
-        is_cloned = self._server.note and not any(
-            one.receiving or one.applying for one in ReplicaChannel(session).others()
-        )
-        self._server.refuse_if_in_use(Use.REPLICA if is_cloned else Use(0))
-        self._server.refuse_source(end)
-        if self._server.note is not None:
-            self._server.refuse_own_writes(end)
-        source = stored_variables(state.metadata)
-        check_fixed_settings(session, variables, source, state.timestamp)
-        skipped = gtids_to_skip(self._restore, session, self._request.skip, end)
-        dump = None
-        tables = None
-        if self._request.onward is not None:
-            dump, start, tables = self._plan_onward(self._request.onward)
-        elif self._request.tables and not self._continues_clone():
-            dump, start, tables = self._plan_tables(skipped, end)
-        elif resumed := self._start_on_server(skipped, end):
-            start = resumed
-            self._cold.chosen = None, start
-        else:
-            dump, start = self._choose_dump_again(skipped)
-        foreign = self._server.foreign_data("" if dump is None else dump.name)
-        if dump is not None or tables is not None:  # a restore of some tables ends by dropping all others
-            refuse_foreign(session, foreign)
-        exact = exact_settings(variables, source)
-        is_ordered = _has_one_order(start.position, self._last.state.executed or end)
-        accepts = self._request.accept_differences
-        key = "" if tables is None else tables.key
-        sql = dump if isinstance(dump, SqlDump) else None
-        same = sql if self._server.journal is not None and self._server.journal.tables == key else None
-        return RestorePlan(
-            start=start,
-            end=end,
-            target=state.position or end,
-            skipped=skipped,
-            dump=dump,
-            client=None if sql is None else find_client(session),
-            is_loaded=same is not None and has_whole_load(session, same, accept_differences=accepts),
-            is_begun=same is not None and is_backup_id(same.name) and has_partial_load(session, same),
-            tables=tables,
-            journal=self._server.journal,
-            note=self._server.note,
-            variables=variables,
-            settings=working_settings(session, variables, parallel=is_ordered, by_position=start.at is not None)
-            | exact,
-            fragile=bool(exact),
-            is_done=dump is None
-            and self._server.journal is None
-            and (bool(tables) or has_reached(start.position, end)),
-            system_zone=None if source is None else self._system_zone(source, start, skipped),
-            foreign=foreign,
-            request=self._request,
-        )
+        return state.executed
 
-    def _continues_clone(self) -> bool:
+    def _source_variables(self) -> SourceVariables | None:
+        """Return the source's settings at the target, if the archive has them."""
+        return stored_variables(self._restore.state.metadata)
+
+    def _check_server(self, end: ExecutedSet) -> None:
+        """Refuse a server that is in use, or that only a restart could give the settings of the replay."""
+        server = self._server
+        is_new_clone = server.clone_note is not None
+        allowed = Use(0)
+        if is_new_clone:  # it has its donor's channels, but has not started them
+            channels = ReplicaChannel(self._session).others()
+            if not any(channel.receiving or channel.applying for channel in channels):
+                allowed = Use.REPLICA
+        server.refuse_if_in_use(allowed)
+        server.refuse_source(end)
+        if is_new_clone:
+            server.refuse_own_writes(end)
+        check_fixed_settings(self._session, server.variables, self._source_variables(), self._restore.state.timestamp)
+
+    def _check_foreign_data(self, choice: DataChoice) -> list[TableName]:
+        """Return the objects that somebody else has created since an earlier run. Refuse to delete them."""
+        foreign = self._server.foreign_data("" if choice.backup is None else choice.backup.name)
+        # A load empties the server, and a restore of some tables ends by dropping all others.
+        if choice.backup is not None or choice.tables is not None:
+            refuse_foreign(self._session, foreign)
+        return foreign
+
+    def _is_finished(self, choice: DataChoice, end: ExecutedSet) -> bool:
+        """Return whether a server that keeps its data needs no replay, and has no settings to be changed back."""
+        if self._server.journal is not None:
+            return False
+        # Without a journal, tables are kept only if the same command has restored them up to the same target.
+        return choice.tables is not None or has_reached(choice.start.position, end)
+
+    def _earlier_load(self, dump: SqlDump, tables: TableSelection | None) -> EarlierLoad:
+        """Return how much of a dump an interrupted run has loaded. That counts only if it chose the same tables."""
         journal = self._server.journal
-        return (
-            journal is not None
-            and not (journal.spare or journal.tables)
-            and bool(self._server.find_clone(journal.backup))
+        tables_key = "" if tables is None else tables.key
+        if journal is None or journal.tables != tables_key:
+            return EarlierLoad.NONE
+        is_complete = has_whole_load(self._session, dump, accept_differences=self._request.accept_differences)
+        # A dump file has no fingerprints, which tell the complete tables from the others.
+        is_partial = is_backup_id(dump.name) and has_partial_load(self._session, dump)
+        if is_complete:
+            return EarlierLoad.COMPLETE
+        return EarlierLoad.PARTIAL if is_partial else EarlierLoad.NONE
+
+    def _preparation(self, start: ReplayStart, end: ExecutedSet, foreign: list[TableName]) -> Preparation:
+        """Return the server's present state, and the settings that it needs for a replay from `start`."""
+        variables = self._server.variables
+        parallel = _has_one_order(start.position, self._whole_log.state.executed or end)
+        by_position = start.at is not None
+        return Preparation(
+            unfinished=self._server.unfinished,
+            foreign=foreign,
+            variables=variables,
+            exact_settings=exact_settings(variables, self._source_variables()),
+            working_settings=working_settings(self._session, variables, parallel=parallel, by_position=by_position),
         )
 
-    def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
-        chosen = self._choose_by_kind(wanted, skipped)
-        self._cold.chosen = chosen
-        return chosen
+    def _replay_range(self, start: ReplayStart, end: ExecutedSet, skipped: list[str]) -> ReplayRange:
+        target = self._restore.state.position or end
+        return ReplayRange(start, end, target, skipped, self._system_zone(start, skipped))
 
-    def _choose_by_kind(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
-        request = self._request
-        session = self._session
-        choose = partial(
-            choose_dump,
-            self._restore,
-            session,
-            wanted,
-            skipped,
-            accept_partial=request.accept_differences,
-            offers_files=request.onward is None,
-        )
-        if (request.tables or request.onward) and (wanted is None or is_backup_id(wanted)):
-            try:
-                return choose(clone_login=None)
-            except OperationError as error:
-                if error.reason is not Reason.BACKUP:
-                    raise
-        return choose(clone_login=(request.source_login or session.login) if request.takes_clones else None)
+    def _system_zone(self, start: ReplayStart, skipped: list[str]) -> str | None:
+        """Return the source's UTC offset if the server has another system time zone; None if nothing needs replacing.
 
-    def _plan_onward(self, onward: Onward) -> tuple[SqlDump | StoredClone, ReplayStart, TableSelection | None]:
-        assert onward.last.state.executed is not None
-        self._server.check_spare(onward.last.state.executed)
-        dump, start = self._choose_dump_again([])
-        if isinstance(dump, StoredClone):
-            return dump, start, None
-        contents = DumpContents(dump, self._session.tick)
-        tables = onward.select(contents.definitions(), start)
-        return dump if tables is None else contents.only(tables.loads), start, tables
-
-    def _plan_tables(
-        self, skipped: list[str], end: ExecutedSet
-    ) -> tuple[SqlDump | StoredClone | None, ReplayStart, TableSelection | None]:
-        """Return the part of a backup to load, unless the server has it; the start of the replay; and the tables,
-        unless there is only a clone, which has no parts.
+        No offset can stand for a zone with summer time. The server is then refused if a replayed statement uses it.
         """
         session = self._session
-        journal = self._server.journal
-        wanted = parse_patterns(self._request.tables)
-        state = self._restore.state
-        reached = RestoredTables.read(session)
-        is_same = reached == RestoredTables(wanted.include, str(state.position or end), tuple(skipped))
-        is_filled = journal is None and not is_empty(session)
-        if is_filled and reached is None:
-            raise OperationError(f"{self._name} has data. For --table, use an empty server", Reason.NOT_EMPTY)
-        if is_filled and reached is not None and not is_same:
-            raise reached.refusal(session)
-        self._server.check_journal_for_tables(end)
-        dump, start = self._choose_dump_again(skipped)
-        if isinstance(dump, StoredClone):
-            if is_filled and reached is not None:
-                raise reached.refusal(session)
-            return dump, start, None
-        contents = DumpContents(dump, session.tick)
-        tables = survey_tables(self._restore, wanted, contents.definitions(), start, skipped, session.tick)
-        if is_filled and reached is not None:
-            if {*tables.kept} - {*map(tables.chosen.fold, list_tables(session))}:
-                raise reached.refusal(session)
-            if start.at is None:
-                self._server.refuse_own_writes(end)
-            return None, start, tables
-        # Once a run has reached its target, it drops the added tables, without which no replay can go on.
-        if journal is not None and journal.phase is not Phase.LOADING and (reached is None or is_same):
-            resume = self._resumed_by_position if journal.position else self._existing.resumed_by_gtid
-            if (journal.backup, journal.tables) == (dump.name, tables.key) and (resumed := resume(skipped)):
-                return None, resumed, tables
-        return contents.only(tables.loads), start, tables
-
-    def _choose_dump_again(self, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
-        """Choose a dump, and prefer that of an unfinished restore to any that was taken since."""
-        journal = self._server.journal
-        wanted = self._request.backup
-        if wanted == NO_BACKUP:
-            raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
-        earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
-        if self._request.tables and journal is not None and journal.phase is not Phase.LOADING:
-            earlier = journal.backup
-        if wanted is None and is_backup_id(earlier) and not self._server.find_clone(earlier):
-            with suppress(OperationError):
-                return self._choose_dump(earlier, skipped)
-        return self._choose_dump(wanted, skipped)
-
-    def _system_zone(self, source: SourceVariables, start: ReplayStart, skipped: list[str]) -> str | None:
-        """Return `RestorePlan.system_zone`, or refuse a server that cannot be made to convert times as the source."""
-        session = self._session
-        restore = self._last
-        if has_system_zone_of(session, source, restore.state.timestamp):
+        log = self._whole_log
+        source = self._source_variables()
+        if source is None or has_system_zone_of(session, source, log.state.timestamp):
             return None
-        if (offset := constant_offset(source)) is None:
-            index = start.file.start_index
-            if start.at is not None:
-                with restore.open_reader() as reader:
-                    index, _ = reader.locate(start.file.id, start.at.offset)
-            events = restore.events_from(index, session.tick)
-            refuse_zone_statements(
-                session, source, events, lambda gtid: gtid not in skipped and lacks_gtid(start.position, gtid)
-            )
-        return offset
+        offset = constant_offset(source)
+        if offset is not None:
+            return offset
 
-    def _start_on_server(self, skipped: list[str], end: ExecutedSet) -> ReplayStart | None:
-        """Return the start for the data that the server has, or None if a backup is to be loaded."""
-        journal = self._server.journal
-        wanted = self._request.backup
-        if self._request.spare or (journal is not None and journal.spare):
-            self._server.check_spare(end)
-            return None
-        by_position = self._restore.state.metadata.by_position
-        contents = classify_contents(journal, wanted, is_empty=is_empty(self._session), target_by_position=by_position)
-        is_kept = contents in (ServerContents.USER_DATA, ServerContents.USER_DATA_WITHOUT_GTIDS)
-        if is_kept and (reached := RestoredTables.read(self._session)):
-            raise reached.refusal(self._session)
-        match contents:
-            case ServerContents.EMPTY:
-                return None
-            case ServerContents.PARTIAL_BACKUP | ServerContents.SOME_TABLES:
-                self._server.refuse_partial_backup()
-                self._server.refuse_writes_since_load(end)
-                return None
-            case ServerContents.BACKUP_BY_POSITION:
-                return self._resumed_by_position(skipped)
-            case ServerContents.BACKUP_BY_GTID:
-                self._server.refuse_own_writes(end)
-                return self._existing.resumed_by_gtid(skipped)
-            case ServerContents.OTHER_BACKUP:
-                self._server.refuse_own_writes(end)
-                return None
-            case ServerContents.USER_DATA:
-                self._server.refuse_own_writes(end)
-                return self._existing.start_of_user_data(skipped, end)
-            case ServerContents.USER_DATA_WITHOUT_GTIDS:
-                raise OperationError(
-                    f"without GTIDs, nothing tells which transactions {self._name} has. Use an empty server, and a "
-                    "backup that `kingbus backup create` took",
-                    Reason.NOT_EMPTY,
-                )
-            case unknown:
-                assert_never(unknown)
+        def is_replayed(gtid: str) -> bool:
+            return gtid not in skipped and lacks_gtid(start.position, gtid)
 
-    def _resumed_by_position(self, skipped: list[str]) -> ReplayStart | None:
-        """Return where an unfinished replay by position continues, or None if it has to start over."""
-        session = self._session
-        journal = self._server.journal
-        assert journal is not None
-        at = resume_position(session, ReplicaChannel(session), journal)
-        if at is None or journal.skipped != skipped or self._request.backup not in (None, journal.backup):
-            return None
-        try:
-            self._choose_dump(journal.backup, skipped)  # the target may be another one by now
-            return find_replay_start(self._restore, read_position(session), self._name, skipped, at)
-        except OperationError:
-            return None
+        index = start.file.start_index
+        if start.at is not None:
+            with log.open_reader() as reader:
+                index, _ = reader.locate(start.file.id, start.at.offset)
+        refuse_zone_statements(session, source, log.events_from(index, session.tick), is_replayed)
+        return None
+
+    def _check_binlogs(self, plan: RestorePlan) -> None:
+        """Refuse a plan whose replay needs a binlog file that cannot be read."""
+        if plan.dump is None:
+            check_binlogs(self._restore, plan.start, self._name, self._session.tick)
+        # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
+        elif not (self._session.observer.dry_run and is_backup_id(plan.dump.name)):
+            check_binlogs(self._restore, plan.start, plan.dump.name, self._session.tick)
 
 
 def _has_one_order(position: ExecutedSet, end: ExecutedSet) -> bool:

@@ -32,7 +32,7 @@ _TABLES_ADVICE: Final = {
 
 
 class Replay(Follower):
-    """One replay, through a channel that points at `listener`."""
+    """Drives one replay, through a replication channel that points at the `listener`, and reports its progress."""
 
     def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Listener) -> None:
         super().__init__(session, ReplicaChannel(session))
@@ -49,12 +49,19 @@ class Replay(Follower):
     def run(self) -> None:
         """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
         position = read_position(self._session)
-        for gtid in self._plan.skipped:
+        for gtid in self._plan.replay.skipped:
             if not has_passed(self._restore, position, gtid):
                 self._skip(gtid)
-        self._replicate(self._plan.end if self._plan.start.at is None else position_goal(self._restore.state))
+        if self._plan.start.at is None:
+            self._replicate(self._plan.replay.end)
+        else:
+            self._replicate(position_goal(self._restore.state))
 
     def _skip(self, gtid: str) -> None:
+        """Make the server count a transaction as executed, without applying it.
+
+        MySQL commits an empty one under that GTID. MariaDB replays up to it, and then moves its position past it.
+        """
         session = self._session
         if not session.dialect.has_separate_position:
             # An empty transaction. Without the binlog, MySQL 5.7 would not record it.
@@ -70,27 +77,33 @@ class Replay(Follower):
         session.run(f"SET GLOBAL {session.dialect.position_variable} = '{position}'")
 
     def _replicate(self, goal: Position, until: MariadbState | None = None) -> None:
-        if has_reached(self._observe(goal)[1], goal):
+        """Run the channel until the server has reached `goal`. With `until`, MariaDB stops there by itself."""
+        _, position = self._observe(goal)
+        if has_reached(position, goal):
             return
         self._channel.start(until)
         self.wait(goal, receiver_ends=until is not None)
         self._channel.stop()
 
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
-        if not self._restore.readers():
+        if not self._restore.readers():  # the server has never connected
             self._listener.check_connecting(status, idle)
 
     def _report(self, status: ChannelStatus, position: Position) -> None:  # noqa: ARG002
         file, offset = status.applied
-        self._session.observer.progress("Replaying", min(self._total, self._offsets.get(file, 0) + offset), self._total)
+        replayed = self._offsets.get(file, 0) + offset
+        self._session.observer.progress("Replaying", min(self._total, replayed), self._total)
 
     def _is_sender_waiting(self) -> bool:
         return is_awaited(self._restore.catalog.bucket)
 
     def _sender_error(self) -> str:
-        return self._restore.last_error
+        return str(self._restore.last_error)
 
     def _advice(self, code: int) -> str | None:
-        if self._plan.tables is not None and code in _TABLES_ADVICE and not self._plan.skipped:
+        """Return what to do about the replication error with this number, if that is known."""
+        if self._plan.replay.skipped:
+            return _SKIP_ADVICE
+        if self._plan.tables is not None and code in _TABLES_ADVICE:
             return _TABLES_ADVICE[code]
-        return _SKIP_ADVICE if self._plan.skipped else super()._advice(code)
+        return super()._advice(code)

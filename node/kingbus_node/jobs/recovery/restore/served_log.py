@@ -45,6 +45,8 @@ from kingbus_node.store.segments import Segment
 from kingbus_node.store.state import CurrentFile, LogState
 from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 
 _LISTED_FILES: Final = 8  # before it is known where the replay starts; each may cost a request
 _MAX_LAG: Final = 10_000
@@ -99,7 +101,7 @@ class _ArchiveReader(LogReader):
 
 
 class Restore:
-    """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
+    """Holds a log that ends at the restore target, and runs the processes that serve it. Call `close` once."""
 
     def __init__(
         self,
@@ -124,7 +126,7 @@ class Restore:
         if newest is None:
             raise RestoreError("the archive is empty")
         self.end: StopPosition | None = None  # the stop position; None means the end of the archive
-        self.last_error = ""  # the last error in fetching from the archive for a server
+        self.last_error: Text = ""  # the last error in fetching from the archive for a server
         self.cold: ColdObjectError | None = None
         """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
@@ -152,11 +154,9 @@ class Restore:
         """
         arrived = self._last_arrival()
         written = 1000 * self.state.timestamp
-        return (
-            format_time(arrived or written)
-            if arrived - written < _MAX_LAG
-            else f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
-        )
+        if arrived - written < _MAX_LAG:
+            return format_time(arrived or written)
+        return f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
 
     def _last_arrival(self) -> int:
         """Return when the last binlog events reached the cluster, in Unix milliseconds; 0 if that is unknown."""
@@ -195,6 +195,7 @@ class Restore:
                 yield strip_framing(block)
 
     def readers(self) -> list[ReplicaReport]:
+        """Return the servers that replicate from this log, or have done so."""
         table = None if self._supervisor is None else self._supervisor.connections
         return [] if table is None else [*table.replicas(), *table.disconnected_replicas()]
 
@@ -204,6 +205,7 @@ class Restore:
         """
 
         def without(last: MariadbGtid, file: FileInfo | CurrentFile) -> MariadbState | None:
+            """Return the GTID state before a file, if it no longer lists the domain that ended with `last`."""
             try:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
                 if listed is None or listed.newest(last.domain):
@@ -216,6 +218,7 @@ class Restore:
             return before if before.newest(last.domain) == last else None
 
         def is_after(last: MariadbGtid, state: LogState) -> bool:
+            """Return whether the log, at `state`, is in a file that was begun after the domain's deletion."""
             if state.file is None or state.file.id < end.oldest_file:
                 return False
             return MariadbState.expect(state.executed).has(last) and bool(without(last, state.file))
@@ -224,6 +227,7 @@ class Restore:
         with self.open_reader() as reader:
             for last in MariadbState.expect(end.executed).position().values():
                 if end.file is not None and (newest := without(last, end.file)):
+                    # The newest file lacks the domain. The first one that does is near the result of this search.
                     later = self.catalog.bisect(partial(is_after, last), end.first_index, end.file.start_index)
                     near = filter(None, map(self.catalog.readable, (later - 1, later)))
                     files = [file for obj in near for file in (LogState.from_json(obj.snapshot).file, *obj.files)]
@@ -259,6 +263,7 @@ class Restore:
         shutil.rmtree(self._directory, ignore_errors=True)
 
     def _last_data_index(self) -> int:
+        """Return the last entry with binlog events, or the log's first entry if it has none."""
         last = self._log.last_index
         while last > self._log.first_index and self._log.read(last).kind is not Kind.DATA:
             last -= 1
@@ -276,27 +281,27 @@ class Restore:
             self._cache.fetch(index, seconds)
         except RetryLaterError as error:
             if not _is_lost(error):
-                self.last_error = f"{error}. Servers that need these binlogs wait and retry"
+                self.last_error = Message(error, ". Servers that need these binlogs wait and retry")
                 raise
             with self._lock:
                 state = self._log.state
                 if self._start_at_unlisted(self._log, index + 1):
-                    self.last_error = f"{error}. Backups from before that are refused: run `kingbus archive verify`"
-                    raise PurgedError(str(error)) from error
+                    self.last_error = _describe_loss(error, "Backups from before that are refused")
+                    raise PurgedError(Message(error)) from error
                 file = CatalogueReader(self._log.directory).first_file_from(index + 1, state.oldest_file, state.file_id)
                 if file is None:
-                    self.last_error = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
+                    self.last_error = _describe_loss(error, "No server can reach the restore target")
                     raise
-                self.last_error = f"{error}. Backups from before {file.name} are refused: run `kingbus archive verify`"
+                self.last_error = _describe_loss(error, f"Backups from before {file.name} are refused")
                 _append(self._log, self._log.purge_entry(file.id))
-            raise PurgedError(str(error)) from error
+            raise PurgedError(Message(error)) from error
 
     def _build_log(self, target: RestoreTarget, newest: ObjectMetadata, search_until: int | None) -> Log:
         """Build a log that ends at the target."""
         state = LogState.from_json(newest.snapshot)
         try:
             state = self._state_after(newest)
-        except ObjectError:
+        except ObjectError:  # a damaged newest object need not prevent a restore to an earlier target
             if target == RestoreTarget() or state.flavor is None:
                 raise
         if state.flavor is None:
@@ -306,13 +311,14 @@ class Restore:
             self.end = resolver.find(target, search_until)
         except RestoreError as error:
             if _is_after(target, state):
-                raise NotArchivedError(str(error)) from error
+                raise NotArchivedError(Message(error)) from error
             raise
         index, rest = self.end or (state.visible_index + 1, None)
         found = self.catalog.entries(index if rest is not None else index - 1)
         if found is None:
             raise RestoreError(
-                "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
+                "the binlogs just before the target are not in the archive",
+                advice=Message("run ", suggest("archive verify")),
             )
         obj, entries = _undo_purges(*found)
         directory = self._directory / "log"
@@ -331,8 +337,11 @@ class Restore:
         return log
 
     def _state_after(self, obj: ObjectMetadata) -> LogState:
+        """Return the log's state at the end of an object. Raises ObjectError if that is missing or corrupt."""
         found = self.catalog.entries(obj.first)
-        state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else replay(*found)
+        if found is None:
+            raise ObjectError(f"the object with entry {obj.first} is gone")
+        state, problem = replay(*found)
         if state is None:
             raise ObjectError(problem)
         return state
@@ -370,7 +379,7 @@ class Restore:
         if before is None or before.executed is None:
             return False
         if before.file_id >= first and (obj := self.catalog.readable(before.index + 1)) is not None:
-            try:
+            try:  # to learn whether cold storage is the reason why nothing older is served
                 self.catalog.lookup((self.catalog.lookup(before.index) or obj).first - 1)
             except ColdObjectError as cold:
                 self.cold = cold
@@ -404,7 +413,7 @@ class Restore:
                 return
         if self.cold is not None:
             raise RestoreError(
-                f"cannot read the start of the last binlog file of the restore: {self.cold}"
+                "cannot read the start of the last binlog file of the restore", cause=self.cold
             ) from self.cold
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
 
@@ -447,6 +456,10 @@ def _is_after(target: RestoreTarget, end: LogState) -> bool:
         return not parse_single_gtid(end.flavor, target.gtid)[1](end.executed)
     except BinlogError:
         return False
+
+
+def _describe_loss(error: RetryLaterError, consequence: str) -> Message:
+    return Message(error, f". {consequence}: run ", suggest("archive verify"))
 
 
 def _is_lost(error: RetryLaterError) -> bool:

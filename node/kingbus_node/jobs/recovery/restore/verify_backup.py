@@ -39,6 +39,7 @@ from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.startup import free_large_buffers
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
@@ -49,6 +50,8 @@ _SHOWN: Final = 3  # differences in a record, which status shows
 
 @dataclass(frozen=True, slots=True)
 class VerifyRequest:
+    """Holds the options of ``backup verify``. `server` is the spare, whose data is deleted."""
+
     server: Address
     backup: str | None = None  # to load; None lets `choose_chain` choose
     connections: int = 0
@@ -59,10 +62,12 @@ class VerifyRequest:
 
 @dataclass(slots=True)
 class VerificationResult:
+    """Holds the outcome of a verification, and the details that its stored `record` lacks."""
+
     record: VerificationRecord
     report: FillReport  # of the last comparison
     notes: list[str] = field(default_factory=list)
-    not_recorded: str = ""  # why the archive does not have the `record`
+    not_recorded: Text = ""  # why the archive does not have the `record`
 
 
 def verify_backup(
@@ -74,7 +79,9 @@ def verify_backup(
     free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
     config = context.archive_config
     observer = context.observer
-    logins = [context.login, *map(Login.read, filter(None, [request.source_defaults_file]))]
+    logins = [context.login]
+    if request.source_defaults_file is not None:
+        logins.append(Login.read(request.source_defaults_file))
     with workspace("verify", request.cache_dir, request.server, request.listen) as directory:
         catalog = context.open_archive()
         listed = await_backups(catalog, upload_wait(config.archive), observer.check_interrupt, request.backup)
@@ -93,7 +100,7 @@ def verify_backup(
 
 
 class _Verifier:
-    """The verification of one chain on one server. Methods raise OperationError, ServerError, StoreError, OSError."""
+    """Verifies one chain on one server. Methods raise OperationError, ServerError, StoreError and OSError."""
 
     def __init__(
         self,
@@ -103,13 +110,13 @@ class _Verifier:
         source_login: Login,
         connections: int,
     ) -> None:
-        """Check the server as a restore does. `managed`: the cluster's own servers."""
+        """Check the server as a restore does, and refuse it if it is one of the cluster's own, `managed`."""
         self._chain = chain
         self._session = session
         self._store = BackupStore(chain.restore.catalog.bucket, chain.restore.catalog.keys)
         self._into = RestoreInto(chain.restore, session)
         self._report = FillReport(origin=chain.first.id)
-        self._is_loaded = False
+        self._is_loaded = False  # once it is true, a failure no longer marks the first backup as unloadable
         self._tables_read = 0  # without a comparison
         self.plan = self._into.plan(
             RestoreRequest(
@@ -135,28 +142,36 @@ class _Verifier:
         except OperationError as error:
             if error.reason in _NO_RESULT or isinstance(error, CloneFailedError):
                 raise
-            # Ctrl-C and the loss of the server make the client fail too.
-            self._session.observer.check_interrupt()
-            self._session.value("SELECT 1")
-            is_unloadable = not self._is_loaded and error.reason in _UNLOADABLE
-            outcome = VerificationOutcome.UNLOADABLE if is_unloadable else VerificationOutcome.FAILED
-            if error.reason is Reason.REPLICATION:
-                with contextlib.suppress(QueryError, Refused):  # the server is read-only again
-                    self._keep_login()
-            if isinstance(error, CopyDiffersError):
-                self._report.proof, self._report.differences = Proof.DIFFERS, error.differences
+            outcome = self._take_failure(error)
             problem = self._describe(error)
         result = VerificationResult(self._record(outcome, problem), self._report, notes)
         try:
             self._store.add_verification(result.record)
         except (StoreError, OSError) as error:
-            result.not_recorded = str(error)
+            result.not_recorded = Message(error)
         return result
 
+    def _take_failure(self, error: OperationError) -> VerificationOutcome:
+        """Return the outcome for a failed restore or comparison, and put its differences into the report."""
+        # Ctrl-C and the loss of the server make the client fail too. These two lines raise in those cases.
+        self._session.observer.check_interrupt()
+        self._session.value("SELECT 1")
+        if error.reason is Reason.REPLICATION:
+            with contextlib.suppress(QueryError, Refused):  # the server is read-only again
+                self._keep_login()
+        if isinstance(error, CopyDiffersError):
+            self._report.proof = Proof.DIFFERS
+            self._report.differences = error.differences
+        if not self._is_loaded and error.reason in _UNLOADABLE:
+            return VerificationOutcome.UNLOADABLE
+        return VerificationOutcome.FAILED
+
     def _compare_at_target(self) -> None:
+        """Compare the restored server with the last backup's fingerprints, or without any, read all its tables."""
         session = self._session
         last = self._chain.last
-        self._is_loaded, self._report = True, FillReport.read(session)
+        self._report = FillReport.read(session)
+        self._is_loaded = True
         kept = [*self._report.kept_accounts, *self._keep_login()]
         if not last.has_fingerprints:
             self._read_tables()
@@ -165,10 +180,12 @@ class _Verifier:
         self._report = FillReport(origin=last.id, kept_accounts=kept)
         try:
             expected = self._store.read_fingerprints(last)
-        except KeysError:
+        except KeysError:  # the key is missing here, which is no fault of the backup
             raise
         except ObjectError as error:
-            raise OperationError(f"cannot read the fingerprints of backup {last.id}: {error}", Reason.BACKUP) from error
+            raise OperationError(
+                f"cannot read the fingerprints of backup {last.id}", Reason.BACKUP, cause=error
+            ) from error
         if expected is not None:
             session.observer.step(f"Compare {session.address} with {last.id}")
             scope = _is_logged if last.server == self._chain.first.server else _is_shared
@@ -189,7 +206,7 @@ class _Verifier:
                 self._tables_read = len(take_fingerprints(snapshot, lambda name: name.kind is Kind.TABLE).objects)
         except (QueryError, Refused) as error:
             self._is_loaded = False
-            raise OperationError(f"cannot read the tables of {session.address}: {error}", Reason.LOAD) from error
+            raise OperationError(f"cannot read the tables of {session.address}", Reason.LOAD, cause=error) from error
 
     def _keep_login(self) -> list[str]:
         """Undo what the replay has done to the server's own accounts, such as the one that the next run logs in with.
@@ -201,11 +218,13 @@ class _Verifier:
         return list(map(str, changed))
 
     def _describe(self, error: OperationError) -> str:
+        """Return the text of a failure for the stored record."""
         if not isinstance(error, CopyDiffersError):
             return str(error)
         return f"after the {'replay' if self._is_loaded else 'load'}, {summarize(error.differences, _SHOWN)}"
 
     def _record(self, outcome: VerificationOutcome, problem: str) -> VerificationRecord:
+        """Return the record for the archive. A backup that could not be loaded says nothing about the later one."""
         now = time.time()
         chain = self._chain
         return VerificationRecord(
