@@ -10,6 +10,7 @@ from support.jobs.restoring_into import RELEASES, ending_at_the_last_moment, int
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.dbserver.dba.errors import Reason
+from kingbus_node.jobs.recovery.restore.plan import EarlierLoad
 
 UNLOGGED = "SET sql_log_bin = 0, foreign_key_checks = 0"
 LARGE = ("a", "b", "c", "d")  # 3.2 MB each
@@ -80,7 +81,7 @@ def test_load_of_chosen_tables_continues_and_says_so(shop, server):
     with ending_at_the_last_moment():
         assert reason(shop.restore, server, tables=tables) is Reason.INTERRUPTED
     server.sql(UNLOGGED, "DROP TABLE shop.keyed")
-    assert not shop.restore(server, tables=tables[:1], dry_run=True).is_begun
+    assert shop.restore(server, tables=tables[:1], dry_run=True).earlier_load is EarlierLoad.NONE
     done = shop.cli(server, *(f"--table={name}" for name in tables))
     assert "Continue the unfinished restore." in done.stdout + done.stderr
     assert "Continuing the interrupted load: 2 of 3 tables are complete" in done.stderr
@@ -93,8 +94,8 @@ def test_backup_that_has_failed_to_load_gives_way_to_a_newer_one(shop, server):
         assert reason(shop.restore, server, backup=shop.backup) is Reason.LOAD
     newer = shop.back_up()
     plan = shop.restore(server, dry_run=True)
-    assert (plan.dump.name, plan.is_begun) == (newer, False)
-    assert shop.restore(server, backup=shop.backup, dry_run=True).is_begun
+    assert (plan.dump.name, plan.earlier_load) == (newer, EarlierLoad.NONE)
+    assert shop.restore(server, backup=shop.backup, dry_run=True).earlier_load is EarlierLoad.PARTIAL
 
 
 @pytest.mark.long(but="mariadb-10.11")

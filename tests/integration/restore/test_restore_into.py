@@ -35,6 +35,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.recovery.restore import into as restore_into
+from kingbus_node.jobs.recovery.restore.plan import NothingToDoPlan
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.util.addresses import Address
 
@@ -153,7 +154,7 @@ def test_empty_server_is_restored_to_just_before_the_mistake(accident: Accident)
     assert contents(server) == accident.before
     assert caught_up(server, accident.gtids_before)
     assert (settings(server), channels(server)) == (before | {"event_scheduler": "OFF"}, [])
-    assert accident.restore(server, accident.drop, backup=accident.first, dry_run=True).is_done
+    assert isinstance(accident.restore(server, accident.drop, backup=accident.first, dry_run=True), NothingToDoPlan)
 
 
 @pytest.mark.long(but="mariadb-10.11")
@@ -197,7 +198,7 @@ def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) ->
     accident.restore(server, skip=skip)
     assert table_sums(server) == accident.before[0]
     assert server.sql("SELECT id FROM shop.log") == [(1,)]
-    assert accident.restore(server, skip=skip, dry_run=True).is_done
+    assert isinstance(accident.restore(server, skip=skip, dry_run=True), NothingToDoPlan)
     assert reason(accident.restore, server, skip=[accident.insert]) is Reason.SKIP
 
 
@@ -226,7 +227,7 @@ def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: 
     assert settings(server) == before | {"event_scheduler": "OFF"}
     server.sql("SET GLOBAL max_allowed_packet = 16777216")
     assert contents(server) == accident.before
-    assert accident.restore(server, accident.drop, dry_run=True).is_done
+    assert isinstance(accident.restore(server, accident.drop, dry_run=True), NothingToDoPlan)
     if not is_mariadb:  # gtid_mode is OFF again, so this write has no GTID
         server.sql("SET GLOBAL super_read_only = OFF", "INSERT INTO shop.log VALUES (9)", "FLUSH BINARY LOGS")
         assert reason(accident.restore, server) is Reason.POSITION

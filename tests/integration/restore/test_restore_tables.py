@@ -19,6 +19,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import caught_up, executed_gtids
 from kingbus_node.jobs.copies import fill
 from kingbus_node.jobs.recovery.restore import into
+from kingbus_node.jobs.recovery.restore.plan import EarlierLoad, NothingToDoPlan
 
 BEFORE_BACKUP = (
     "CREATE DATABASE shop",
@@ -137,7 +138,7 @@ def test_table_comes_back_with_its_triggers_and_without_its_parent(shop: Dropped
     assert "shop.items refers to shop.orders (its deletes cascade); shop.orders refers to shop.customers." in output
     assert output.splitlines()[-1].startswith("Restored shop.orders on ")
 
-    assert shop.restore(server, shop.truncate, tables=["shop.orders"], dry_run=True).is_done
+    assert isinstance(shop.restore(server, shop.truncate, tables=["shop.orders"], dry_run=True), NothingToDoPlan)
     for other in ({"tables": ["shop.stock"]}, {}, {"backup": "none"}):
         assert reason(shop.restore, server, shop.truncate, **other) is Reason.NOT_EMPTY
     assert reason(shop.restore, server, shop.drop, tables=["shop.orders"]) is Reason.NOT_EMPTY
@@ -184,8 +185,8 @@ def test_interrupted_restore_continues_only_with_the_same_tables(shop: DroppedSh
 
     with mock.patch.object(fill, "compare_load", side_effect=interrupted):
         assert reason(restore, "shop.audit") is Reason.INTERRUPTED
-    assert restore("shop.audit", dry_run=True).is_loaded
-    assert not restore(dry_run=True).is_loaded
+    assert restore("shop.audit", dry_run=True).earlier_load is EarlierLoad.COMPLETE
+    assert restore(dry_run=True).earlier_load is EarlierLoad.NONE
 
     with mock.patch.object(into, "record_skipped", side_effect=interrupted):  # the added table is gone by then
         assert reason(restore, "shop.fresh") is Reason.INTERRUPTED
