@@ -9,9 +9,11 @@ command continues after an interruption.
 
 Adding a replica:
 
-`add`           the job
-`replica_plan`  checks the server, and decides how to fill it
-`replica`       the steps
+`add`              the job
+`replica_plan`     the ways to fill a server, each as a type
+`replica_planner`  checks the server, and chooses one of them
+`replica_backup`   chooses the backup for it, with `backups`
+`replica`          the steps
 
 Taking a dump, whose SQL `dbserver.dba.sql_dump` writes:
 

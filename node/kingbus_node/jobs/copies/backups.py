@@ -5,9 +5,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
@@ -27,15 +27,16 @@ from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.clone import StoredClone, clone_obstacle, damaged_backup
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 
-_SHOWN: Final = 3
+_SHOWN: Final = 3  # backups whose problems an error lists
 _LATER: Final = 3  # backups after the time of a target that are tried first: a replica may lag, or a source be idle
 _EARLIER: Final = 2  # backups before a dump among which a clone is sought. A schedule takes its dump just after one
 _REPLAY_COST: Final = 4  # a rule of thumb: how much longer a stored byte of binlogs takes than one of a dump
 _FEW_BINLOGS: Final = 1 << 20  # stored bytes
 _SLICE: Final = 1 << 20  # bytes. Several stages of a load each keep a copy of a chunk
 _Start = TypeVar("_Start")
-_Chosen = TypeVar("_Chosen")
 _Part = TypeVar("_Part")
 
 
@@ -47,7 +48,7 @@ class ColdBackupError(OperationError):
     """A backup that cannot be judged until its manifest, its first part or its binlogs are thawed."""
 
     def __init__(self, backup_id: str, problem: object) -> None:
-        super().__init__(f"backup {backup_id} cannot be used: {problem}", Reason.BACKUP)
+        super().__init__(f"backup {backup_id} cannot be used", Reason.BACKUP, cause=Message(problem))
         self.backup_id = backup_id
 
 
@@ -68,80 +69,164 @@ def choose_backup(
     session: DbaSession,
     wanted: str | None,
     find_start: Callable[[ListedBackup, Backup], _Start],
-    if_none: str,
+    if_none: Text,
     goal: BackupGoal | None = None,
     clone_login: Login | None = None,
 ) -> tuple[SqlDump | StoredClone, _Start]:
-    """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
-    that function's result. Clones count only with a `clone_login`, which the server must accept after its restart.
-    A slightly older clone is preferred to a dump, because it is restored sooner. So is any backup to one whose parts
-    are in cold storage.
+    """Return the backup with the id `wanted`, or else the newest that fits, and the result of `find_start` for it.
 
-    Raises OperationError, with the message `if_none` if no backup fits, ColdBackupError if one may, and StoreError.
+    A slightly older clone is preferred to a dump, because it is restored sooner. Any backup is preferred to one whose
+    parts are in cold storage, and that to one which a verification could not load.
+
+    Raises OperationError if no backup fits, ColdBackupError if one in cold storage may, and StoreError.
+
+    :param find_start: raises OperationError for a backup that does not fit
+    :param if_none: the start of the error's text if no backup fits
+    :param clone_login: the login that the server must accept after a clone's restart. Without it, only dumps count
     """
-    survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
+    search = _BackupSearch(catalog, session, wanted, find_start, goal, clone_login)
+    choice = search.run()
+    if choice is None:
+        raise search.explain_failure(if_none)
+    return choice.copy, choice.start
 
-    def examine(backup: Backup) -> tuple[ListedBackup, tuple[SqlDump | StoredClone, _Start]]:
-        check_series(session, f"backup {backup.id}", version_number(backup.server_version), Reason.BACKUP)
-        if goal is not None:
-            goal.check(backup)
-        item = survey.judge(backup)
-        start = find_start(item, backup)
-        chosen = _as_input(survey.store, backup, session, clone_login), start
-        # The load would notice a missing part too, but hours later.
-        if not session.observer.dry_run and (item := survey.with_parts(item)).state is BackupState.DAMAGED:
-            raise unusable(item)
-        if wanted is None:
-            item = with_verifications(item, survey.store.verifications(near=[backup.id]))
-        if item.state is not BackupState.UNLOADABLE and survey.store.seems_cold(backup, session.tick):
-            item = replace(item, state=BackupState.COLD)
-        return item, chosen
 
-    problems = []
-    last_resort = None
-    unfit = ""
-    with_cold_parts = None
-    unjudged: ColdBackupError | None = None
-    ids = survey.store.ids() if wanted is None else [wanted]
-    for backup_id in _likeliest_first(ids, goal):
-        session.tick()
-        try:
-            backup = _loadable(survey.store, backup_id, takes_clones=clone_login is not None)
-            if with_cold_parts is not None and survey.store.seems_cold(backup, session.tick):
+@dataclass(frozen=True, slots=True)
+class _Choice(Generic[_Start]):
+    """A backup that fits. Its `state` may still be COLD or UNLOADABLE, and then any other is better."""
+
+    backup: Backup
+    state: BackupState
+    copy: SqlDump | StoredClone
+    start: _Start  # the result of the caller's `find_start`
+
+
+class _BackupSearch(Generic[_Start]):
+    """Tries the backups one by one for `choose_backup`, and remembers why it has passed over each."""
+
+    def __init__(
+        self,
+        catalog: ArchiveCatalog,
+        session: DbaSession,
+        wanted: str | None,
+        find_start: Callable[[ListedBackup, Backup], _Start],
+        goal: BackupGoal | None,
+        clone_login: Login | None,
+    ) -> None:
+        self._catalog = catalog
+        self._session = session
+        self._wanted = wanted
+        self._find_start = find_start
+        self._goal = goal
+        self._clone_login = clone_login
+        self._survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
+        self._store = self._survey.store
+        self._refusals: list[Message] = []
+        self._why_older: Text = ""  # the note for a user who may expect a newer backup than the chosen one
+        self._cold: _Choice[_Start] | None = None  # the first that fits, but has parts in cold storage
+        self._unloadable: _Choice[_Start] | None = None  # the first that fits, but that a verification could not load
+        self._unjudged: ColdBackupError | None = None  # for a backup that may fit once it is thawed
+
+    def run(self) -> _Choice[_Start] | None:
+        """Return the best backup, or None if none fits."""
+        ids = self._store.ids() if self._wanted is None else [self._wanted]
+        for backup_id in _likeliest_first(ids, self._goal):
+            self._session.tick()
+            try:
+                choice = self._try(backup_id)
+            except OperationError as error:
+                if self._wanted is not None or error.reason is Reason.INTERRUPTED:
+                    raise
+                self._remember_refusal(error)
+                if isinstance(error, ColdBinlogsError):  # every older backup needs those binlogs too
+                    break
                 continue
-            item, chosen = examine(backup)
-        except NoObjectError:
-            continue  # pruned meanwhile
+            if choice is not None:
+                return self._finish(choice, ids)
+        return self._cold or self._unloadable
+
+    def explain_failure(self, if_none: Text) -> OperationError:
+        """Return the error for a search that has found no backup."""
+        if self._unjudged is not None:
+            return self._unjudged
+        if self._wanted is not None:
+            advice = Message("see ", suggest("backup list"))
+            return OperationError(f"there is no backup {self._wanted}", Reason.BACKUP, advice=advice)
+        return OperationError(Message.join("\n  ", [if_none, *self._refusals[:_SHOWN]]), Reason.BACKUP)
+
+    def _try(self, backup_id: str) -> _Choice[_Start] | None:
+        """Return a backup if it is good enough to end the search. Raises OperationError if it does not fit at all."""
+        try:
+            backup = _loadable(self._store, backup_id, takes_clones=self._clone_login is not None)
+            if self._cold is not None and self._store.seems_cold(backup, self._session.tick):
+                return None  # it is no better than the cold one that was found before
+            choice = self._examine(backup)
+        except NoObjectError:  # pruned meanwhile
+            return None
+        if choice.state is BackupState.COLD:
+            self._cold = self._cold or choice
+            note = f"An older backup is used, because backup {backup_id} has parts in cold storage."
+            self._why_older = self._why_older or note
+            return None
+        if choice.state is BackupState.UNLOADABLE:
+            self._unloadable = self._unloadable or choice
+            return None
+        return choice
+
+    def _examine(self, backup: Backup) -> _Choice[_Start]:
+        """Run all checks on a backup, the cheap ones first. Raises OperationError if it does not fit."""
+        session = self._session
+        check_series(session, f"backup {backup.id}", version_number(backup.server_version), Reason.BACKUP)
+        if self._goal is not None:
+            self._goal.check(backup)
+        item = self._survey.judge(backup)
+        start = self._find_start(item, backup)
+        copy = _as_input(self._store, backup, session, self._clone_login)
+        if not session.observer.dry_run:
+            item = self._survey.with_parts(item)  # the load would notice a missing part too, but hours later
+            if item.state is BackupState.DAMAGED:
+                raise unusable(item)
+        if self._wanted is None:
+            item = with_verifications(item, self._store.verifications(near=[backup.id]))
+        state = item.state
+        if state is not BackupState.UNLOADABLE and self._store.seems_cold(backup, session.tick):
+            state = BackupState.COLD
+        return _Choice(backup, state, copy, start)
+
+    def _remember_refusal(self, error: OperationError) -> None:
+        self._refusals.append(Message(error))
+        if isinstance(error, _UnfitCloneError):
+            self._why_older = self._why_older or Message("An older backup is used, because ", error, ".")
+        elif isinstance(error, ColdBinlogsError):
+            self._unjudged = error  # unlike a backup with a cold manifest, this one is known to precede the target
+        elif isinstance(error, ColdBackupError):
+            self._unjudged = self._unjudged or error
+
+    def _finish(self, choice: _Choice[_Start], ids: list[str]) -> _Choice[_Start]:
+        """Return the backup that was found, or a slightly older clone that is restored sooner."""
+        if self._why_older:
+            self._session.observer.note_once(self._why_older)
+            return choice
+        if self._clone_login is None:
+            return choice
+        clone = _faster_clone(self._catalog, self._store, ids, choice.backup)
+        if clone is None:
+            return choice
+        return self._try_faster_clone(clone) or choice
+
+    def _try_faster_clone(self, clone: Backup) -> _Choice[_Start] | None:
+        """Return the choice of this clone, or None if anything speaks against it."""
+        try:
+            choice = self._examine(clone)
+        except NoObjectError:  # pruned meanwhile
+            return None
         except OperationError as error:
-            if wanted is not None or error.reason is Reason.INTERRUPTED:
+            if error.reason is Reason.INTERRUPTED:
                 raise
-            problems.append(str(error))
             if isinstance(error, _UnfitCloneError):
-                unfit = unfit or f"An older backup is used, because {error}."
-            if isinstance(error, ColdBackupError):
-                unjudged = unjudged or error
-            if isinstance(error, ColdBinlogsError):
-                unjudged = error  # unlike a backup with a cold manifest, this one is known to precede the target
-                break
-            continue
-        if item.state is BackupState.COLD:
-            with_cold_parts = with_cold_parts or chosen
-            unfit = unfit or f"An older backup is used, because backup {backup_id} has parts in cold storage."
-            continue
-        if item.state is not BackupState.UNLOADABLE:
-            if unfit:
-                session.observer.note_once(unfit)
-            elif clone_login is not None and (clone := _faster_clone(catalog, survey.store, ids, backup)):
-                return _if_usable(partial(examine, clone), session) or chosen
-            return chosen
-        last_resort = last_resort or chosen
-    if (fallback := with_cold_parts or last_resort) is not None:
-        return fallback
-    if unjudged is not None:
-        raise unjudged
-    if wanted is not None:
-        raise OperationError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
-    raise OperationError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
+                self._session.observer.note_once(Message("A dump is used, because ", error, "."))
+            return None
+        return None if choice.state in (BackupState.UNLOADABLE, BackupState.COLD) else choice
 
 
 def _faster_clone(catalog: ArchiveCatalog, store: BackupStore, ids: list[str], dump: Backup) -> Backup | None:
@@ -149,17 +234,22 @@ def _faster_clone(catalog: ArchiveCatalog, store: BackupStore, ids: list[str], d
     if dump.kind is not BackupKind.DUMP or dump.flavor is not Flavor.MYSQL or dump.position:
         return None
     with suppress(NoObjectError, ObjectError, ColdObjectError):
-        earlier = map(store.get, reversed(ids[: ids.index(dump.id)][-_EARLIER:]))
+        earlier_ids = ids[: ids.index(dump.id)][-_EARLIER:]
+        earlier = map(store.get, reversed(earlier_ids))
         clone = next((one for one in earlier if one.kind is BackupKind.CLONE), None)
-        if clone is not None and (clone.archive, clone.history) == (dump.archive, dump.history):
-            first, last = (_object_that_reaches(catalog, one) for one in (clone, dump))
-            limit = max(_FEW_BINLOGS, dump.stored_bytes // _REPLAY_COST)
-            if first is not None and last is not None and last.offset - first.offset <= limit:
-                return clone
+        if clone is None or (clone.archive, clone.history) != (dump.archive, dump.history):
+            return None
+        first = _object_that_reaches(catalog, clone)
+        last = _object_that_reaches(catalog, dump)
+        most_bytes = max(_FEW_BINLOGS, dump.stored_bytes // _REPLAY_COST)
+        if first is not None and last is not None and last.offset - first.offset <= most_bytes:
+            return clone
     return None
 
 
 def _object_that_reaches(catalog: ArchiveCatalog, backup: Backup) -> ObjectMetadata | None:
+    """Return the archive's binlog object in which the log reaches a backup's GTIDs, or None if that is unreadable."""
+
     def is_later(state: LogState) -> bool:
         if state.metadata.reset_file != backup.history:
             return state.metadata.reset_file > backup.history
@@ -167,20 +257,6 @@ def _object_that_reaches(catalog: ArchiveCatalog, backup: Backup) -> ObjectMetad
 
     newest = catalog.newest()
     return newest and catalog.readable(max(1, catalog.bisect(is_later, 1, newest.last) - 1))
-
-
-def _if_usable(examine: Callable[[], tuple[ListedBackup, _Chosen]], session: DbaSession) -> _Chosen | None:
-    try:
-        item, chosen = examine()
-    except NoObjectError:  # pruned meanwhile
-        return None
-    except OperationError as error:
-        if error.reason is Reason.INTERRUPTED:
-            raise
-        if isinstance(error, _UnfitCloneError):
-            session.observer.note_once(f"A dump is used, because {error}.")
-        return None
-    return None if item.state in (BackupState.UNLOADABLE, BackupState.COLD) else chosen
 
 
 def is_of_differing_server(backup: Backup, state: LogState) -> bool:
@@ -194,42 +270,48 @@ def is_of_replica(backup: Backup, state: LogState) -> bool:
 
 
 def _identity_key(backup: Backup) -> str:
+    """Return the `ServerIdentity.key` of the server that was backed up."""
     name = backup.server_name
     identity = ServerIdentity(int(name), "") if backup.flavor is Flavor.MARIADB else ServerIdentity(0, name)
     return identity.key
 
 
 def unusable(item: ListedBackup) -> OperationError:
-    return OperationError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
+    """Return the error for a backup whose state rules it out."""
+    return OperationError(f"backup {item.id} cannot be used", Reason.BACKUP, cause=item.problem)
 
 
 def _likeliest_first(ids: list[str], goal: BackupGoal | None) -> list[str]:
     """Order ids from the newest to the oldest, but those that were taken well after the `goal` last."""
-    end = len(ids) if goal is None or goal.time is None else bisect_left(ids, new_backup_id(goal.time)) + _LATER
+    end = len(ids)
+    if goal is not None and goal.time is not None:
+        end = bisect_left(ids, new_backup_id(goal.time)) + _LATER
     return [*reversed(ids[:end]), *reversed(ids[end:])]
 
 
 def _loadable(store: BackupStore, backup_id: str, *, takes_clones: bool) -> Backup:
+    """Read a backup's manifest. Raises OperationError if that is cold or damaged, or the backup is of another kind."""
     try:
-        backup, name = store.get(backup_id), f"backup {backup_id}"
+        backup = store.get(backup_id)
     except ColdObjectError as error:
         raise ColdBackupError(backup_id, error) from error
     except ObjectError as error:
-        raise unusable(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error))) from error
+        raise OperationError(f"backup {backup_id} cannot be used", Reason.BACKUP, cause=error) from error
     if backup.kind is BackupKind.CLONE and not takes_clones:
-        raise OperationError(
-            f"{name} is a clone, not an SQL dump. Choose a dump from `kingbus backup list`", Reason.BACKUP
-        )
+        advice = Message("Choose a dump from ", suggest("backup list"))
+        raise OperationError(f"backup {backup_id} is a clone, not an SQL dump", Reason.BACKUP, advice=advice)
     if backup.kind is BackupKind.COMMAND:
-        raise OperationError(
-            f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "
-            "tool, and restore into that server",
-            Reason.BACKUP,
+        advice = Message(
+            "Write it out with ",
+            suggest("backup fetch"),
+            ", start a server on it with its own tool, and restore into that server",
         )
+        raise OperationError(f"backup {backup_id} is not an SQL dump", Reason.BACKUP, advice=advice)
     return backup
 
 
 def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Login | None) -> SqlDump | StoredClone:
+    """Return a backup in the form in which it is loaded. Raises OperationError for a clone that is unfit here."""
     if backup.kind is BackupKind.DUMP:
         return as_dump(store, backup)
     assert login is not None
@@ -241,22 +323,23 @@ def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Lo
     except ColdObjectError as error:
         raise ColdBackupError(backup.id, error) from error
     except ObjectError as error:
-        raise _UnfitCloneError(f"backup {backup.id} cannot be used: {error}", Reason.BACKUP) from error
+        raise _UnfitCloneError(f"backup {backup.id} cannot be used", Reason.BACKUP, cause=error) from error
     if obstacle:
-        raise _UnfitCloneError(f"backup {backup.id} cannot be cloned: {obstacle}", Reason.SETTINGS)
+        raise _UnfitCloneError(f"backup {backup.id} cannot be cloned", Reason.SETTINGS, cause=obstacle)
     return stored
 
 
 def as_dump(store: BackupStore, backup: Backup) -> SqlDump:
+    """Return the functions that read a backup from the store. They raise OperationError if it is damaged."""
     return SqlDump(
         backup.id,
         backup.bytes,
         backup.started,
-        chunks=lambda: _sliced(_read(store.read(backup))),
+        chunks=lambda: _sliced(_reporting_damage(store.read(backup))),
         version=version_number(backup.server_version),
         fingerprints=partial(_read_fingerprints, store, backup),
-        outline=lambda: _read(store.read_outline(backup)),
-        parts=(lambda ranges: _read(store.read_ranges(backup, ranges))) if backup.outline_parts else None,
+        outline=lambda: _reporting_damage(store.read_outline(backup)),
+        parts=(lambda ranges: _reporting_damage(store.read_ranges(backup, ranges))) if backup.outline_parts else None,
         backup=backup,
     )
 
@@ -266,7 +349,8 @@ def _sliced(parts: Iterator[bytes]) -> Iterator[bytes]:
         yield from (part[at : at + _SLICE] for at in range(0, len(part), _SLICE))
 
 
-def _read(parts: Iterator[_Part]) -> Iterator[_Part]:
+def _reporting_damage(parts: Iterator[_Part]) -> Iterator[_Part]:
+    """Yield the parts of a backup, and turn the error for a damaged one into advice. A wrong key is no damage."""
     try:
         yield from parts
     except KeysError:
@@ -281,8 +365,8 @@ def _read_fingerprints(store: BackupStore, backup: Backup) -> Fingerprints | Non
     except KeysError:
         raise
     except ObjectError as error:
-        raise OperationError(
-            f"{error}. Run this again with --backup and the id of an older one, or with --accept-differences to load "
-            "this one without a comparison",
-            Reason.BACKUP,
-        ) from error
+        advice = (
+            "Run this again with --backup and the id of an older one, or with --accept-differences to load this one "
+            "without a comparison"
+        )
+        raise OperationError(Message(error), Reason.BACKUP, advice=advice) from error

@@ -39,6 +39,8 @@ from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _FOR_PLAYBACK: Final = {
@@ -88,7 +90,7 @@ class StoredClone:
         return self.backup.finished
 
 
-def clone_obstacle(donor: DbaSession | StoredClone, recipient: DbaSession) -> str:
+def clone_obstacle(donor: DbaSession | StoredClone, recipient: DbaSession) -> Text:
     """Return why the recipient cannot clone the donor, or ''. Only the recipient can tell that it lacks a plugin's
     library, which it does before it drops any data. Raises ServerError and StoreError.
     """
@@ -103,6 +105,7 @@ def clone_obstacle(donor: DbaSession | StoredClone, recipient: DbaSession) -> st
 
 
 def _differences(profile: DonorProfile, donor: object, recipient: DbaSession) -> Iterator[str]:
+    """Yield the differences in settings and plugins that rule out a clone. `donor` is only its name for messages."""
     ours = recipient.variables()
     for name, value in profile.settings.items():
         if value != ours.get(name):
@@ -111,7 +114,8 @@ def _differences(profile: DonorProfile, donor: object, recipient: DbaSession) ->
         yield f"{recipient.address} would not restart, because its options set {option}, which {donor} lacks"
 
 
-def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[str]:
+def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[Text]:
+    """Yield the reasons why the recipient cannot clone a backup. Each is checked only when it is asked for."""
     facts = read_donor(stored.store, stored.backup)
     name = recipient.address
     profile = facts.profile
@@ -127,6 +131,14 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[st
             f"{name} would restart with the source's accounts, which have no administrator {stored.login.user} with "
             "this password. Give --source-defaults-file a login that the source had at the time of the backup"
         )
+    yield from _restart_obstacles(profile, recipient)
+    if risk := install_risk(recipient, CLONE):
+        yield risk
+
+
+def _restart_obstacles(profile: DonorProfile, recipient: DbaSession) -> Iterator[str]:
+    """Yield the ways in which the recipient could change the copied data by itself as soon as it has restarted."""
+    name = recipient.address
     # A server starts its scheduler just before it applies the persisted super_read_only, so an overdue event runs.
     is_due = profile.event_ends is not None and profile.event_ends < time.time() + _EVENT_MARGIN
     may_run = is_due or (profile.has_events and not recipient.can_persist)
@@ -134,8 +146,6 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[st
         yield f"{name} could run scheduled events when it restarts. Start it with --event-scheduler=OFF"
     if profile.has_channels and not recipient.can_persist and _start_value(recipient, "skip_replica_start") != "ON":
         yield f"{name} ignores persisted settings, so it would restart as a replica. Start it with --skip-replica-start"
-    if risk := install_risk(recipient, CLONE):
-        yield risk
 
 
 def _has_keyring(server: DbaSession) -> bool:
@@ -159,6 +169,7 @@ def _start_value(server: DbaSession, name: str) -> str:
 
 
 def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
+    """Yield the reasons why the recipient cannot clone a running server. Each is checked only when it is asked for."""
     if missing := missing_privileges(donor.grants, donor.dialect, Job.CLONE):
         yield f"{donor.login.user} lacks {', '.join(missing)} on {donor.address}"
     profile = read_profile(donor)
@@ -171,8 +182,8 @@ def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
         yield f"without clone_ssl_ca, {recipient.address} would not verify the certificate of {donor.address}"
     if not read_position(donor):  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
-    is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
-    if is_held and CLONE.name not in loaded_plugins(donor) and profile.has_events:
+    has_suspended_events = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
+    if has_suspended_events and CLONE.name not in loaded_plugins(donor) and profile.has_events:
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
@@ -196,17 +207,19 @@ def clone(
     """
     try:
         if isinstance(donor, StoredClone):
-            is_supervised = _copy_stored(donor, recipient, journal.mark_restart(command, note or donor.name), listen)
+            mark = journal.mark_restart(command, note or donor.name)
+            restarts_by_itself = _copy_stored(donor, recipient, mark, listen)
         else:
-            is_supervised = _copy_live(donor, recipient, journal.mark_restart(command), max_blocking_time)
+            mark = journal.mark_restart(command)
+            restarts_by_itself = _copy_live(donor, recipient, mark, max_blocking_time)
     except (QueryError, Refused) as error:
         name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
-        raise CloneFailedError(f"{recipient.address} cannot clone {name}: {error}", Reason.LOAD) from error
+        raise CloneFailedError(f"{recipient.address} cannot clone {name}", Reason.LOAD, cause=error) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
-    if not is_supervised:
+    if not restarts_by_itself:
         recipient.observer.note(f"{recipient.address} shuts down. Start it, unless Kubernetes or systemd does.")
-    seconds = _RESTART_WAIT if is_supervised or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
+    seconds = _RESTART_WAIT if restarts_by_itself or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
     recipient.after_changes(lambda: _await_restart(donor.login, recipient, seconds))
 
 
@@ -236,6 +249,7 @@ def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) ->
 
 
 def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], max_blocking_time: float) -> bool:
+    """Clone a running server, and return whether the recipient restarts by itself. `mark` is from `mark_restart`."""
     donor.take_on(Job.CLONE)
     install_plugin(donor, CLONE)
     install_plugin(recipient, CLONE)
@@ -247,6 +261,8 @@ def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], ma
 
 
 def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str], listen: Address | None) -> bool:
+    """Clone a backup, with this process as the donor, and return whether the recipient restarts by itself."""
+
     def play() -> bool:
         with CloneDonor(stored.store, stored.backup, listen, recipient.connection.local_host) as donor:
             _try_connection(recipient, donor)
@@ -277,8 +293,8 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
 
 def damaged_backup(error: ObjectError) -> OperationError:
     """Return the error for damage that only reading finds, so that the next run would choose the same backup."""
-    advice = "Run this again with --backup and the id of an older one from `kingbus backup list`"
-    return OperationError(f"{error}. {advice}", Reason.BACKUP)
+    advice = Message("Run this again with --backup and the id of an older one from ", suggest("backup list"))
+    return OperationError(Message(error), Reason.BACKUP, advice=advice)
 
 
 def _try_connection(recipient: DbaSession, donor: CloneDonor) -> None:
@@ -288,9 +304,11 @@ def _try_connection(recipient: DbaSession, donor: CloneDonor) -> None:
     except QueryError as error:
         if not _ACCESS_DENIED.search(error.text):
             raise CloneFailedError(
-                f"{recipient.address} cannot clone from this command at {donor.address}: {error}. If it cannot reach "
-                "that address, name another with --listen, and open its port in firewalls and NetworkPolicies",
+                f"{recipient.address} cannot clone from this command at {donor.address}",
                 Reason.REPLICATION,
+                cause=error,
+                advice="If it cannot reach that address, name another with --listen, and open its port in firewalls "
+                "and NetworkPolicies",
             ) from error
 
 
@@ -325,7 +343,10 @@ def _copy(
 
 
 def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) -> bool:
-    # On a connection of its own, which the next run can end if this process is killed.
+    """Run CLONE INSTANCE, show its progress, and return whether the recipient restarts by itself.
+
+    It runs on a connection of its own, which the next run can end if this process is killed.
+    """
     cloner = DbaSession(recipient.login, recipient.address, job=Job.FILL)
     with contextlib.closing(cloner), ThreadPoolExecutor(1) as thread:
         cloner.run(f"DO GET_LOCK('{LOAD_LOCK}', 10)")  # the connection test may not have freed it yet
@@ -355,8 +376,9 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
 
 
 def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
-    turns = polling(seconds, _RESTART_POLL_INTERVAL, recipient.observer.check_interrupt)
-    with contextlib.suppress(ServerError):
+    """Wait until the recipient has gone down and is up again. Then log in with `login`, and lock it again."""
+    turns = polling(seconds, _RESTART_POLL_INTERVAL, recipient.observer.check_interrupt)  # one limit for both waits
+    with contextlib.suppress(ServerError):  # it has gone down
         for _ in turns:
             recipient.value("SELECT 1")
     for _ in turns:
@@ -366,9 +388,11 @@ def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
             continue
         except (Refused, OperationError) as error:
             raise OperationError(
-                f"{recipient.address} has restarted with the copy and its accounts: {error}. To finish, run the same "
-                "command again, and give --source-defaults-file the login of one of the source's administrators",
+                f"{recipient.address} has restarted with the copy and its accounts",
                 Reason.PRIVILEGES,
+                cause=error,
+                advice="To finish, run the same command again, and give --source-defaults-file the login of one of "
+                "the source's administrators",
             ) from error
         recipient.lock()
         return

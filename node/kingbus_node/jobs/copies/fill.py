@@ -7,7 +7,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum, auto
+from enum import Enum, StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -38,15 +38,27 @@ from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.skipped import FORGET_SKIPPED
 from kingbus_node.jobs.copies.sql_dump import SqlDump as SqlDump
 from kingbus_node.jobs.copies.whole_tables import drop_all_but, find_whole_tables
+from kingbus_node.util.problems import Message
 
-_FAILED: Final = "The load has failed."  # stored
-_LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
+_FAILED: Final = "The load has failed."  # stored among a report's remarks, where it is the sign of a failed load
+_SUPER_READ_ONLY: Final = "super_read_only"  # changed first and changed back last: it blocks writes to the journal
 
 
 class Phase(StrEnum):
+    """The progress of a fill, from which the next run continues. The values are stored."""
+
     LOADING = auto()  # the data is incomplete or unproven, whatever the GTIDs say
     LOADED = auto()  # the GTIDs describe the data, and there is no channel
-    REPLAYING = auto()
+    REPLAYING = auto()  # the server may have applied binlogs since, through a replication channel
+
+
+class _EarlierLoad(Enum):
+    """The state in which an earlier run has left its load of one dump."""
+
+    NONE = auto()  # it has not begun to load this dump, or has finished with it
+    PARTIAL = auto()  # it has emptied the server, and has loaded a part of the dump at most
+    WHOLE = auto()  # it has loaded the whole dump, and has not compared the result
+    DIFFERS = auto()  # it has loaded the whole dump, and the comparison has found differences
 
 
 @dataclass(slots=True)
@@ -66,17 +78,23 @@ class FillJournal(CommandRecord):
 
 
 def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
-    """Write the journal, and change the settings. The event scheduler is turned off, and is not changed back."""
+    """Save the journal, and give the server the `wanted` settings, whose original values the journal keeps.
+
+    The server also gets the record's server_id. Its event scheduler is turned off, and is not changed back.
+    """
     variables = session.variables()
     wanted = dict(wanted)
-    changed = [*wanted, *(SET_BY_DUMPS if record.phase is Phase.LOADING else ())]
-    record.settings = {name: variables[name] for name in changed if name in variables} | record.settings
+    changed = list(wanted)
+    if record.phase is Phase.LOADING:
+        changed += SET_BY_DUMPS
+    present = {name: variables[name] for name in changed if name in variables}
+    record.settings = present | record.settings  # where an earlier run has recorded a value, that is the original
     # The journal must not have a new server_id before the server does: that would look like a restart.
     first = {"server_id": record.server_id}
     if variables.get("event_scheduler") == "ON":
         first["event_scheduler"] = "OFF"
-    if _LAST in wanted:
-        first[_LAST] = wanted.pop(_LAST)
+    if _SUPER_READ_ONLY in wanted:
+        first[_SUPER_READ_ONLY] = wanted.pop(_SUPER_READ_ONLY)
     session.run(
         *set_statements(variables, first),
         *journal.create(session),
@@ -87,10 +105,13 @@ def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) 
 
 
 def change_back(session: DbaSession, originals: Settings, save: str | Sequence[str], *last: str) -> None:
-    """Restore the settings, in one batch with `save`, which updates or deletes the journal, and with `last`."""
+    """Give the settings their original values, in one batch with the statements `save` and then `last`.
+
+    `save` updates or deletes the journal, so it runs before super_read_only and the server_id are changed back.
+    """
     variables = session.variables()
     originals = dict(originals)
-    after: Settings = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
+    after: Settings = {name: originals.pop(name) for name in (_SUPER_READ_ONLY, "server_id") if name in originals}
     saving = [save] if isinstance(save, str) else save
     session.run(*set_statements(variables, originals), *saving, *set_statements(variables, after), *last)
     session.assume(originals | after)
@@ -111,84 +132,130 @@ def replace_data(
     only: Scope | None = None,
     lacks_data: bool = False,
 ) -> FillReport:
-    """Empty a server that does not replicate, load the dump, compare the two, and then give the server the `gtids`. A
-    load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted. One
-    that was interrupted continues.
+    """Empty a server that does not replicate, load the dump, compare the two, and then give the server its GTIDs.
 
-    `position` returns the dump's, if GTIDs will not do. `users`: those that the command may log in as, besides the
-    session's. `keep_login`: the session's account stays as it is. `only`: the dump has just these objects, and no
-    accounts. `lacks_data`: the `gtids` claim more than it has, so the server is marked. Raises OperationError, such as
-    CopyDiffersError, and ServerError.
+    A load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted. One
+    that was interrupted continues. Raises OperationError, such as CopyDiffersError, and ServerError.
+
+    :param gtids: returns the server's new GTIDs. It is called after the load, since a streamed dump has none before
+    :param position: likewise returns the dump's binlog file and position, or None if the source has GTIDs
+    :param users: the users that the command may log in as, besides the session's
+    :param keep_login: the session's account stays as it is, whatever the dump has
+    :param only: if given, the dump has just these objects, and no accounts
+    :param lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
     """
     report = FillReport.read(session)
-    expected, unreadable = _read_fingerprints(dump, accept_differences=accept_differences)
-    if not has_whole_load(session, dump, accept_differences=accept_differences):
+    expected, why_unreadable = _read_fingerprints(dump, accept_differences=accept_differences)
+    if has_whole_load(session, dump, accept_differences=accept_differences):
+        _keep_earlier_load(session, report)
+    else:
         own = None if only else OwnParts.remember(session, record.command, users, keep_login=keep_login)
-        kept, rest = _divide(session, dump, expected, only)
+        kept, rest = _split_off_loaded_tables(session, dump, expected, only)
         with _noting_failure(session, dump):
             report = _load(session, client, rest, own, connections, kept)
-        report.gtids, report.position = str(gtids()), str(position() or "")
+        report.gtids = str(gtids())
+        report.position = str(position() or "")
         session.run(report.statement())
-        if expected is None and not unreadable:
+        if expected is None and not why_unreadable:  # a streamed dump has its fingerprints only now
             expected = dump.fingerprints()
-    elif report.proof is Proof.DIFFERS:
-        session.observer.note(f"{session.address} has the copy of an earlier run, whose differences are accepted.")
-        report.proof = Proof.ACCEPTED
-    else:
-        session.observer.note(f"{session.address} has the whole copy of an earlier run, so it is not loaded again.")
     if lacks_data:
         set_mark(session, Mark.DIFFERS)
     if report.proof is Proof.LOADED:
-        report.proof = Proof.NOT_COMPARED
-        if unreadable:
-            leave_unproven(session, report, unreadable)
-        elif expected is not None:
-            session.observer.step(f"Compare {session.address} with {dump.name}")
-            session.after_changes(
-                lambda: compare_load(
-                    session, report, expected, accept_differences=accept_differences, scope=only or everything
-                )
-            )
-        if report.proof is Proof.NOT_COMPARED and report.differences:
-            conclude(session, report, (), accept_differences=accept_differences)
+        _prove_load(
+            session, dump, report, expected, why_unreadable, only or everything, accept_differences=accept_differences
+        )
     reset_gtids(session, report.gtids)  # only now: until here, the server must not look like a whole copy
     record.phase = Phase.LOADED
     session.run(report.statement(), record.statement())
     managed = session.after_changes(lambda: ManagedCopy.read(session)) or ManagedCopy()
-    for warning in () if only else (*managed.notes(), *account_warnings(session, dump.version)):
-        session.observer.note(warning)
+    if not only:
+        for warning in (*managed.notes(), *account_warnings(session, dump.version)):
+            session.observer.note(warning)
     return report
 
 
 def has_whole_load(session: DbaSession, dump: SqlDump, *, accept_differences: bool) -> bool:
     """Return whether `replace_data` keeps what an earlier run has loaded. Raises OperationError and ServerError."""
-    report = FillReport.read(session)
-    earlier = report.proof if report.origin == dump.name and report.gtids is not None else None
-    if earlier is Proof.LOADED:  # only a comparison can tell that nothing has changed it since
-        return _read_fingerprints(dump, accept_differences=accept_differences)[0] is not None
-    return earlier is Proof.DIFFERS and accept_differences
+    match _read_earlier_load(session, dump):
+        case _EarlierLoad.WHOLE:  # only a comparison can tell that nothing has changed it since
+            fingerprints, _ = _read_fingerprints(dump, accept_differences=accept_differences)
+            return fingerprints is not None
+        case _EarlierLoad.DIFFERS:
+            return accept_differences
+        case _EarlierLoad.NONE | _EarlierLoad.PARTIAL:
+            return False
 
 
 def has_partial_load(session: DbaSession, dump: SqlDump) -> bool:
     """Return whether an earlier run has emptied the server for this dump, and has not finished loading it. Raises
     OperationError and ServerError.
     """
-    report = FillReport.read(session)
-    return report.origin == dump.name and _is_partial(report)
+    return _read_earlier_load(session, dump) is _EarlierLoad.PARTIAL
 
 
 def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
-    """Return the name of the dump whose load a newer backup is no reason to give up, or ''. Raises as above."""
+    """Return the name of the dump that an earlier run was loading, if going on with it is better than taking a newer
+    backup; otherwise ''. Raises OperationError and ServerError.
+    """
     report = FillReport.read(session)
     is_loaded = report.proof is Proof.LOADED or (report.proof is Proof.DIFFERS and accept_differences)
-    return report.origin if is_loaded or (_is_partial(report) and _FAILED not in report.remarks) else ""
+    is_interrupted = _is_partial(report) and _FAILED not in report.remarks
+    return report.origin if is_loaded or is_interrupted else ""
+
+
+def _read_earlier_load(session: DbaSession, dump: SqlDump) -> _EarlierLoad:
+    """Return how far an earlier run has come with this dump, according to the report in the server's journal."""
+    report = FillReport.read(session)
+    if report.origin != dump.name:
+        return _EarlierLoad.NONE
+    if _is_partial(report):
+        return _EarlierLoad.PARTIAL
+    if report.gtids is None:  # the report is on a clone
+        return _EarlierLoad.NONE
+    if report.proof is Proof.LOADED:
+        return _EarlierLoad.WHOLE
+    return _EarlierLoad.DIFFERS if report.proof is Proof.DIFFERS else _EarlierLoad.NONE
 
 
 def _is_partial(report: FillReport) -> bool:
+    """Return whether a report was saved before the end of its load, which is when it gets its GTIDs."""
     return report.proof is Proof.NOT_COMPARED and report.gtids is None
 
 
-def _divide(
+def _keep_earlier_load(session: DbaSession, report: FillReport) -> None:
+    """Tell the user that the dump is not loaded again. If that load differs, record that this is now accepted."""
+    if report.proof is Proof.DIFFERS:
+        session.observer.note(f"{session.address} has the copy of an earlier run, whose differences are accepted.")
+        report.proof = Proof.ACCEPTED
+    else:
+        session.observer.note(f"{session.address} has the whole copy of an earlier run, so it is not loaded again.")
+
+
+def _prove_load(
+    session: DbaSession,
+    dump: SqlDump,
+    report: FillReport,
+    expected: Fingerprints | None,
+    why_unreadable: str,
+    scope: Scope,
+    *,
+    accept_differences: bool,
+) -> None:
+    """Compare the server with the dump's `expected` fingerprints, if it has any, and put the result into `report`."""
+    report.proof = Proof.NOT_COMPARED
+    if why_unreadable:
+        leave_unproven(session, report, why_unreadable)
+    elif expected is not None:
+        session.observer.step(f"Compare {session.address} with {dump.name}")
+        session.after_changes(
+            lambda: compare_load(session, report, expected, accept_differences=accept_differences, scope=scope)
+        )
+    # Even without a comparison, each object or row that the server has refused is a difference.
+    if report.proof is Proof.NOT_COMPARED and report.differences:
+        conclude(session, report, (), accept_differences=accept_differences)
+
+
+def _split_off_loaded_tables(
     session: DbaSession, dump: SqlDump, expected: Fingerprints | None, only: Scope | None
 ) -> tuple[Collection[ObjectName], SqlDump]:
     """Return the tables that an interrupted load has completed, and the dump of all else."""
@@ -201,10 +268,15 @@ def _divide(
     except (QueryError, Refused, OperationError) as error:
         if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
             raise
-        session.observer.note(f"The interrupted load cannot continue, so it starts again: {error}.")
+        session.observer.note(Message("The interrupted load cannot continue, so it starts again: ", error, "."))
         return (), dump
     total = sum(name.kind is Kind.TABLE for name in expected.objects)
-    tables = "table is" if total == 1 else "tables is" if len(kept) == 1 else "tables are"
+    if total == 1:
+        tables = "table is"
+    elif len(kept) == 1:
+        tables = "tables is"
+    else:
+        tables = "tables are"
     session.observer.note(
         f"Continuing the interrupted load: {len(kept):,} of {total:,} {tables} complete, and will not be loaded again."
     )
@@ -226,7 +298,10 @@ def _noting_failure(session: DbaSession, dump: SqlDump) -> Iterator[None]:
 
 
 def _read_fingerprints(dump: SqlDump, *, accept_differences: bool) -> tuple[Fingerprints | None, str]:
-    """Return the dump's fingerprints, if it has any, or else why they are missing, if the user has to accept that."""
+    """Return the dump's fingerprints, or None if it has none, and ''.
+
+    If they are damaged, raise OperationError, or with `accept_differences`, return None and the reason.
+    """
     try:
         return dump.fingerprints(), ""
     except OperationError as error:
@@ -243,8 +318,9 @@ def _load(
     connections: int,
     kept: Collection[ObjectName],
 ) -> FillReport:
-    """Replace the server's data, except the `kept` tables, with the dump's. Replace its accounts too if it has `own`
-    parts, except for those.
+    """Replace the server's data, except the `kept` tables, with the dump's, and return the report on that load.
+
+    `own` are the accounts and plugins that the server gets back afterwards. It is None for a dump without accounts.
     """
     report = FillReport(Proof.LOADED, dump.name)
     histograms = Histograms()
@@ -274,7 +350,8 @@ def _load(
 
     # Fingerprints lack counters and storage options, so a report names the dump only while all tables are from it.
     begun = FillReport(origin=dump.name)
-    session.run((begun if kept else FillReport()).statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
+    while_emptying = begun if kept else FillReport()
+    session.run(while_emptying.statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
     reset_gtids(session)
     drop_all_but(session, kept)
     session.run(begun.statement())

@@ -18,6 +18,7 @@ from kingbus_node.jobs.copies.plugin_settings import (
     install_without_settings,
     restore_settings,
 )
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
@@ -45,7 +46,7 @@ def loaded_plugins(session: DbaSession) -> set[str]:
     return {str(name) for (name,) in session.query(query)}
 
 
-def install_risk(session: DbaSession, plugin: Plugin) -> str:
+def install_risk(session: DbaSession, plugin: Plugin) -> Text:
     """Return why a plugin that the server lacks cannot be installed safely, and what to do instead; or ''."""
     if plugin.name in loaded_plugins(session):
         return ""
@@ -56,10 +57,10 @@ def install_risk(session: DbaSession, plugin: Plugin) -> str:
         f"{session.address} could hang if a client connects while it installs the plugin {plugin.name}, because "
         f'{obstacle}. Add the line "plugin-load-add = {plugin.library}" to [mysqld] in its my.cnf, and restart it'
     )
-    if plugin in _ARGUMENTS:
-        command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
-        text += f". To take the risk instead, run {command}"
-    return text
+    if plugin not in _ARGUMENTS:
+        return text
+    command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
+    return Message(text, ". To take the risk instead, run ", command)
 
 
 def install_plugin(session: DbaSession, plugin: Plugin, *, accepts_risk: bool = False) -> None:

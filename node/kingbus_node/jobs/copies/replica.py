@@ -1,9 +1,18 @@
-"""Carries out ``replicas add``: fills a server, points it at the cluster, and waits until it has caught up."""
+"""Carries out ``replicas add``: fills a server, points it at the cluster, and waits until it has caught up.
+
+A rebuild uses the same steps to fill its server. Each kind of plan in `replica_plan` needs some of them:
+
+1. Prepare: stop all writes, set the GTID mode and the server_id, and write the journal.
+2. Clone the donor or the backup, which restarts the server. If that fails, a dump may be loaded instead.
+3. Load the dump, and compare the server with that dump's fingerprints.
+4. Make the copy a replica's: delete the donor's channels, activate the copied accounts, and disable scheduled events.
+5. Start replication and catch up. A clone of a running server, or a physical copy, is compared only now.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -29,7 +38,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
 from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.facts.variables import Variables, read_persisted
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies import journal
@@ -42,7 +51,8 @@ from kingbus_node.jobs.copies.attach import (
     replicates_from,
     stop_writes,
 )
-from kingbus_node.jobs.copies.clone import CloneFailedError, StoredClone, bounds_problem, clone, put_back, stored_report
+from kingbus_node.jobs.copies.clauses import as_clause
+from kingbus_node.jobs.copies.clone import CloneFailedError, bounds_problem, clone, put_back, stored_report
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
@@ -55,18 +65,40 @@ from kingbus_node.jobs.copies.marking import describe_mark, remove_marks
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.jobs.copies.proof import compare_with_donor
-from kingbus_node.jobs.copies.replica_plan import ReplicaPlan, plan_replica
+from kingbus_node.jobs.copies.replica_plan import (
+    CloneBackup,
+    ClonePlan,
+    CloneServer,
+    ContinueWithCopy,
+    DumpAfterFailedClone,
+    DumpPlan,
+    FinalPlan,
+    FinishClone,
+    KeepPhysicalCopy,
+    LoadBackup,
+    Plan,
+    Purpose,
+    StreamDump,
+    binlog_position,
+)
+from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 _SOURCE_SEMI_SYNC: Final = frozenset({"rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"})
 
 
 class NewReplica:
-    """One server on its way to being a replica. Methods raise OperationError, ServerError, StoreError and OSError."""
+    """Turns the session's server into a replica of the cluster.
+
+    Methods raise OperationError, ServerError, StoreError and OSError.
+
+    :ivar lag: after `add`, 0 if the server has caught up, or else the seconds by which it stays behind the source
+    """
 
     def __init__(self, context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> None:
         self._context = context
@@ -76,34 +108,28 @@ class NewReplica:
         self._observer = session.observer
         self._source_login = source_login(session, options)
         self._source_variables = stored_variables(cluster.state.metadata)
-        self.lag = 0.0  # see `catch_up`
+        self.lag = 0.0
 
     def check(self, account: ReplicationAccount) -> None:
-        """Refuse what would keep `add` from filling the server once that is empty, and has a free server_id."""
+        """Run the checks of `add`, as if the server were already empty and had a free server_id. Change nothing."""
         check_account(self._session, self._cluster, account)
         with contextlib.ExitStack() as stack:
-            plan_replica(self._context, self._session, self._cluster, self._options, Command.ADD, stack, is_early=True)
+            plan_replica(self._context, self._session, self._cluster, self._options, Purpose.EARLY_CHECK, stack)
 
-    def add(self, account: ReplicationAccount, finish: Callable[[], None] = lambda: None) -> FillReport | None:
-        """Fill a server if it is empty, and let it catch up. Return None if it already was a replica. `finish` is the
-        caller's last step, which the next run repeats if this one is interrupted.
+    def add(self, account: ReplicationAccount, finish: Callable[[], None] | None = None) -> FillReport | None:
+        """Fill the server if it is empty, and let it catch up. Return None if it already was a replica.
+
+        `finish` is the caller's last step. It runs before the journal is deleted, so after an interruption, the next
+        run repeats it.
         """
         session = self._session
         cluster = self._cluster
         session.lock()
         check_account(session, cluster, account)
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
-            if filtered := cluster.find_filtered(session):
-                remedy = "To make it a full replica, empty it first"
-                raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
-            self._set_up_applier()
-            self.lag = catch_up(session, cluster)
-            for mark in read_marks(session):
-                self._observer.note(
-                    f"{session.address} {describe_mark(session, mark)}. {mark.remedy(session.address)}."
-                )
+            self._confirm_existing_replica()
             return None
-        plan = self._fill(Command.ADD, lambda: None)
+        plan = self._fill(Purpose.ADD)
         with self._final_accounts():
             start = self._start_position(plan)
             self._set_up_applier()
@@ -111,35 +137,27 @@ class NewReplica:
             self.lag = catch_up(session, cluster)
             if plan.record.keeps_data:
                 self._observer.step(f"Compare {session.address} with {cluster.source}")
-                session.after_changes(self._compare_kept_data)
+                session.after_changes(self._compare_physical_copy)
             else:
                 self.compare_clone()
-            finish()
+            if finish is not None:
+                finish()
             report = FillReport.read(session)
             self._observer.step("Delete the journal")
             run_while_read_only(session, *journal.delete(session))
             variables = session.variables()
-        for name, value in exact_settings(variables, self._source_variables).items():
-            if name == "slave_ddl_exec_mode":  # MariaDB's default harms only a restore that skips transactions
-                continue
-            self._observer.note(
-                f"{session.address} has {name}={variables[name]!r} instead of {value!r}, so its data can come to "
-                "differ from the source's."
-            )
+        self._warn_about_settings(variables)
         return report
 
-    def _set_up_applier(self) -> None:
-        """Let a managed server keep pace. Any other keeps its settings, since `failover off` would not find it."""
-        if self._cluster.manages(self._session.address):
-            set_up_parallel_apply(self._session)
-
     def rebuild(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
-        """Replace a server's data, and return its GTIDs, unless this is a dry run. `before_changes` is called once all
-        checks have passed. The caller starts replication, calls `compare_clone`, and deletes the journal.
+        """Replace the server's data, and return its GTIDs; None in a dry run.
+
+        `before_changes` is called once all checks have passed. Afterwards, the caller starts replication, calls
+        `compare_clone`, and deletes the journal.
         """
         session = self._session
         session.lock()
-        self._fill(Command.REBUILD, before_changes)
+        self._fill(Purpose.REBUILD, before_changes)
         with self._final_accounts():
             make_read_only(session)
         return session.after_changes(lambda: read_position(session))
@@ -150,117 +168,76 @@ class NewReplica:
             self._compare_clone, lambda: self._observer.note("A clone is compared with its donor here.")
         )
 
-    def _compare_clone(self) -> None:
+    def _confirm_existing_replica(self) -> None:
+        """Wait for a server that already replicates from the cluster, and report its marks. Refuse a filtered one."""
         session = self._session
-        accepts = self._options.accept_differences
-        report = FillReport.read(session)
-        if report.proof is Proof.DIFFERS and accepts:
-            report.proof = Proof.ACCEPTED
-            report.save(session)
-        elif report.proof is Proof.DIFFERS:
-            raise CopyDiffersError(session.address, report)
-        elif report.proof is Proof.CLONED:
-            self._observer.step(f"Compare {session.address} with {report.origin}")
-            compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
-            self.lag = catch_up(session, self._cluster)  # a failed comparison must not hide an error there
-
-    def _compare_kept_data(self) -> None:
-        """Compare a physical copy with the source. Each run does, since the user may have repaired a difference."""
-        session = self._session
-        source = self._cluster.source
-        accepts = self._options.accept_differences
-        report = FillReport(Proof.CLONED, str(source))
-        try:
-            compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
-        except CopyDiffersError as error:
-            raise OperationError(
-                f"{session.address} differs from {source}: {summarize(error.differences)}. Restore it from another "
-                "snapshot or backup, or repair it, and run this again. With --accept-differences, it stays a "
-                "replica, but is never promoted or copied",
-                Reason.DIFFERS,
-            ) from error
-        if report.proof is Proof.EQUAL:
-            remove_marks(session, *Mark)
+        if filtered := self._cluster.find_filtered(session):
+            problem = filtered.describe("To make it a full replica, empty it first")
+            raise OperationError(Message(f"{session.address} ", problem), Reason.FILTERED)
+        self._set_up_applier()
         self.lag = catch_up(session, self._cluster)
+        for mark in read_marks(session):
+            reason = describe_mark(session, mark)
+            self._observer.note(Message(f"{session.address} {reason}. ", mark.remedy(session.address), "."))
 
-    def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
+    def _fill(self, purpose: Purpose, before_changes: Callable[[], None] | None = None) -> FinalPlan:
+        """Make a plan, and carry out steps 1 to 4. Return the plan that has given the server its data."""
         session = self._session
         end_earlier_load(session, session.tick)
         with contextlib.ExitStack() as stack:
-            plan = plan_replica(self._context, session, self._cluster, self._options, command, stack)
-            before_changes()
-            if plan.record.phase is Phase.LOADING:
-                self._prepare(plan)
-            elif plan.record.keeps_data and plan.record.phase is Phase.LOADED:
-                self._prepare(plan)
-                self._keep_data(plan)
-            else:
+            plan = plan_replica(self._context, session, self._cluster, self._options, purpose, stack)
+            if before_changes is not None:
+                before_changes()
+            if isinstance(plan, ContinueWithCopy):
                 self._observer.step(f"Continue with the copy that {session.address} already has")
-            if plan.clones:
-                plan = self._clone(plan, stack)
-            if plan.record.phase is not Phase.REPLAYING:
-                self._load(plan)
-        return plan
+            else:
+                self._prepare(plan)
+            if isinstance(plan, KeepPhysicalCopy):
+                self._keep_physical_copy(plan)
 
-    def _start_position(self, plan: ReplicaPlan) -> FilePosition | None:
-        """Return the position from which the filled server is to replicate, or None if it goes by GTID."""
+            final_plan: FinalPlan
+            if isinstance(plan, ClonePlan):
+                own_parts = self._prepare_clone(plan)
+                own_settings = journal.replaced_by_mark(session)
+                final_plan = self._clone(plan, own_parts, purpose, stack)
+            else:
+                own_settings = {}
+                final_plan = plan
+            if final_plan.record.phase is not Phase.REPLAYING:  # otherwise an earlier run has done the rest
+                self._complete_copy(final_plan, own_settings)
+        return final_plan
+
+    # Step 1: prepare
+
+    def _prepare(self, plan: Plan) -> None:
+        """Stop all writes to the server, give it the settings that it keeps, and write its journal."""
         session = self._session
-        if not plan.record.position:
-            return None
-        if plan.dump is None:
-            channel = ReplicaChannel(session, default=True)
-            channel.stop()
-            at = resume_position(session, channel, plan.record)
-            problem = "has not stopped at one position"
-        else:
-            is_written = session.after_changes(lambda: anonymous_binlog(session))
-            at = None if is_written else _copy_position(plan)
-            problem = "was written to by a client"
-        if at is None:
-            raise OperationError(
-                f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
-            )
-        return at
-
-    @contextlib.contextmanager
-    def _final_accounts(self) -> Iterator[None]:
-        """After the block, give up the privileges that `activate_accounts` has kept."""
-        try:
-            yield
-        except BaseException:
-            with contextlib.suppress(ServerError):
-                self._session.run(FLUSH_PRIVILEGES)
-            raise
-        self._session.run(FLUSH_PRIVILEGES)
-
-    def _prepare(self, plan: ReplicaPlan) -> None:
-        """Stop all that writes to the server, and give it the settings that it keeps."""
-        session = self._session
-        variables = self._session.variables()
+        variables = session.variables()
         record = plan.record
         self._observer.step(f"Prepare {session.address}")
         if variables["read_only"] == "OFF" and not session.can_persist:
             self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
         remove_channels(session)
         stop_writes(session)
-        gtid_settings = self._cluster.gtid_settings(plan.position, plan.at)
-        if (missing := missing_options(variables, gtid_settings)) and not session.can_persist:
+        gtid_settings = self._cluster.gtid_settings(plan.gtids, binlog_position(plan))
+        missing = missing_options(variables, gtid_settings)
+        if missing and not session.can_persist:
             self._observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
         change(session, gtid_settings, persist=True)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
-        else:  # `before_changes` may have changed it
+        else:  # a rebuild's `before_changes` may have changed the server_id since the plan was made
             record.server_id = session.variables()["server_id"]
         change_settings(session, record, {})
         session.after_changes(lambda: record_databases(session))
 
-    def _keep_data(self, plan: ReplicaPlan) -> None:
-        """Give a physical copy its position, and deal with the settings that have come with its files."""
+    def _keep_physical_copy(self, plan: KeepPhysicalCopy) -> None:
+        """Give a physical copy its GTID position, and deal with the settings that have come with its files."""
         session = self._session
-        dialect = self._session.dialect
-        self._observer.step(f"Keep the data of {session.address}, which is at {plan.position}")
+        dialect = session.dialect
+        self._observer.step(f"Keep the data of {session.address}, which is at {plan.gtids}")
         if dialect.has_separate_position:
-            session.run(f"SET GLOBAL {dialect.position_variable} = '{plan.position}'")
+            session.run(f"SET GLOBAL {dialect.position_variable} = '{plan.gtids}'")
         for name in sorted(_SOURCE_SEMI_SYNC & read_persisted(session).keys()):
             session.run(f"RESET PERSIST IF EXISTS {name}")  # after a restart, its applier would wait for a replica
         if Access.of(dialect, session.variables()).is_fenced:
@@ -268,91 +245,114 @@ class NewReplica:
                 f"{session.address} is fenced. Unless it is to be a candidate, {dialect.how_to_unfence}."
             )
 
-    def _clone(self, plan: ReplicaPlan, stack: contextlib.ExitStack) -> ReplicaPlan:
-        """Clone the donor or the backup. Return the plan for what is left, which has a dump if the clone has failed."""
+    # Step 2: clone
+
+    def _prepare_clone(self, plan: ClonePlan) -> OwnParts:
+        """Announce the clone, and return the server's own accounts and plugins, which the clone is going to delete."""
         session = self._session
-        donor = plan.clones
-        record = plan.record
-        assert donor is not None
-        if isinstance(donor, StoredClone):
-            self._observer.step(f"Clone backup {donor.name}. It replaces the accounts, and restarts {session.address}")
+        if isinstance(plan, CloneBackup):
+            self._observer.step(
+                f"Clone backup {plan.clone.name}. It replaces the accounts, and restarts {session.address}"
+            )
         else:
-            self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
-        own = OwnParts.remember(session, record.command, [self._source_login.user])
+            self._observer.step(f"Clone {plan.donor.address}, which is faster than a dump and keeps every bit")
+        own = OwnParts.remember(session, plan.record.command, [self._source_login.user])
         if own.accounts:
             self._observer.note(
                 f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
                 "put them back, so if it ends before the server has restarted, create them again."
             )
-        session.run(FillReport().statement())
-        plan = replace(plan, own_persisted=journal.replaced_by_mark(session))
+        session.run(FillReport().statement())  # replaces the report on any earlier copy
+        return own
+
+    def _clone(self, plan: ClonePlan, own_parts: OwnParts, purpose: Purpose, stack: contextlib.ExitStack) -> FinalPlan:
+        """Clone the donor or the backup, and return the plan for the rest. If the clone fails, that plan has a dump."""
+        options = self._options
+        record = plan.record
+        original = plan.clone if isinstance(plan, CloneBackup) else plan.donor
         try:
-            clone(
-                donor, session, record.command, self._options.listen, max_blocking_time=self._options.max_blocking_time
-            )
+            clone(original, self._session, record.command, options.listen, max_blocking_time=options.max_blocking_time)
         except CloneFailedError as error:
-            if self._options.method == "clone" or self._options.backup:
+            if options.method == "clone" or options.backup:  # the user has asked for this very clone
                 raise
-            if isinstance(donor, StoredClone):
-                return self._plan_dump_instead(plan, error, stack)
-            donor.reconnect(donor.login)  # it may have been idle for too long
-            dump = StreamedDump(donor, self._cluster, self._options)
-            return replace(plan, dump=dump, why_not_clone=str(error))
-        if isinstance(donor, StoredClone):
-            if problem := session.after_changes(lambda: bounds_problem(donor.backup, session, self._cluster.state)):
-                raise OperationError(problem, Reason.LOAD)
-            change(session, self._cluster.gtid_settings(plan.position, None))  # if it could not persist them
-        elif not session.after_changes(lambda: has_reached(read_position(session), plan.position), assumed=True):
+            if isinstance(plan, CloneBackup):
+                return self._plan_stored_dump_instead(error, purpose, stack)
+            return self._plan_streamed_dump_instead(plan, error)
+        if isinstance(plan, CloneBackup):
+            self._check_cloned_backup(plan)
+            change(self._session, self._cluster.gtid_settings(plan.gtids, None))  # if it could not persist them
+            donor = None
+        else:
+            self._check_cloned_server(plan)
+            donor = plan.donor
+        record.phase = Phase.LOADED
+        record.settings = {}  # the restart has ended all temporary settings
+        return FinishClone(record, plan.gtids, donor, own_parts)
+
+    def _check_cloned_backup(self, plan: CloneBackup) -> None:
+        """Raise OperationError unless the restarted server has the backup's transactions, and no others."""
+        session = self._session
+        problem = session.after_changes(lambda: bounds_problem(plan.clone.backup, session, self._cluster.state))
+        if problem:
+            raise OperationError(problem, Reason.LOAD)
+
+    def _check_cloned_server(self, plan: CloneServer) -> None:
+        """Raise OperationError unless the restarted server has the transactions that the donor had before the clone."""
+        session = self._session
+        if not session.after_changes(lambda: has_reached(read_position(session), plan.gtids), assumed=True):
             raise OperationError(
-                f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
-                "that the address means the same server on its host",
+                f"{session.address} has restarted without the data of {plan.donor.address}. See its error log, and "
+                "check that the address means the same server on its host",
                 Reason.LOAD,
             )
-        record.phase = Phase.LOADED
-        record.settings = {}
-        return replace(plan, own_parts=own)
 
-    def _plan_dump_instead(
-        self, plan: ReplicaPlan, failure: CloneFailedError, stack: contextlib.ExitStack
-    ) -> ReplicaPlan:
+    def _plan_stored_dump_instead(
+        self, failure: CloneFailedError, purpose: Purpose, stack: contextlib.ExitStack
+    ) -> FinalPlan:
         """Return a plan with the newest dump in the archive, or raise the clone's `failure` if none fits."""
         options = replace(self._options, method="dump")
         try:
-            other = plan_replica(self._context, self._session, self._cluster, options, plan.record.command, stack)
+            plan = plan_replica(self._context, self._session, self._cluster, options, purpose, stack)
         except OperationError as error:
             if error.reason is Reason.INTERRUPTED:
                 raise
             raise failure from error
-        self._observer.note(f"A clone is not possible: {failure}.")
-        return replace(other, own_persisted=plan.own_persisted)
+        assert not isinstance(plan, ClonePlan)  # the method rules that out
+        self._observer.note(Message("A clone is not possible: ", failure, "."))
+        return plan
 
-    def _load(self, plan: ReplicaPlan) -> None:
-        """Load the plan's dump, if it has one, and turn the copy into a replica's."""
+    def _plan_streamed_dump_instead(self, plan: CloneServer, failure: CloneFailedError) -> DumpAfterFailedClone:
+        donor = plan.donor
+        donor.reconnect(donor.login)  # it may have been idle for too long
+        dump = StreamedDump(donor, self._cluster, self._options)
+        return DumpAfterFailedClone(plan.record, plan.gtids, donor, dump, why_not_clone=Message(failure))
+
+    # Steps 3 and 4: load, and make the copy a replica's
+
+    def _complete_copy(self, plan: FinalPlan, own_settings: Mapping[str, str]) -> None:
+        """Load the plan's dump, if it has one, and get the copy ready to replicate. Both run under temporary settings.
+
+        `own_settings` are the server's persisted settings that this run has replaced for a clone's restart.
+        """
         session = self._session
         record = plan.record
-        dump = plan.dump
         stop_writes(session)
         try:
-            wanted = {} if dump is None else loading_settings(session.variables(), self._source_variables)
-            change_settings(session, record, wanted)
-            if journal.restart_mark(session) or plan.clones:
-                cloned = [self._settle_clone(plan).statement()] if dump is None else []
-                session.run(*cloned, *journal.unmark_restart(plan.own_persisted))
-                session.after_changes(lambda: record_databases(session))
-            if isinstance(dump, SqlDump):
-                self._observer.step(f"Load backup {dump.name}. It replaces the accounts")
-                self._replace_data(plan, dump, lambda: plan.position)
-            elif dump is not None:
-                if plan.why_not_clone:
-                    self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
-                self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
-                report = self._replace_data(plan, dump.sql, lambda: dump.gtids)
-                # The load may have been that of an earlier run.
-                dump.at = session.after_changes(lambda: FilePosition.match(report.position), dump.at)
-            if dump is None:
-                self._skip_abandoned(plan)
-            set_position(session, record, _copy_position(plan))
-            self._settle(plan)
+            temporary = {}
+            if isinstance(plan, DumpPlan):
+                temporary = loading_settings(session.variables(), self._source_variables)
+            change_settings(session, record, temporary)
+            if journal.restart_mark(session) or _follows_clone(plan):
+                self._remove_restart_mark(plan, own_settings)
+            match plan:
+                case LoadBackup():
+                    self._load_backup(plan)
+                case StreamDump():
+                    self._stream_dump(plan)
+                case ContinueWithCopy() | KeepPhysicalCopy() | FinishClone():
+                    self._skip_abandoned(plan)
+            set_position(session, record, binlog_position(plan))
+            self._adapt_copy(plan)
             self._forget_filtered()
             record.phase = Phase.REPLAYING
         except BaseException:
@@ -361,45 +361,88 @@ class NewReplica:
             raise
         self._change_back(record)
 
-    def _replace_data(self, plan: ReplicaPlan, dump: SqlDump, gtids: Callable[[], ExecutedSet | str]) -> FillReport:
-        def position() -> ExecutedSet | str:
-            own = gtids()
-            return own if isinstance(own, str) else with_abandoned(own, self._cluster.state)
+    def _remove_restart_mark(self, plan: FinalPlan, own_settings: Mapping[str, str]) -> None:
+        """Undo the persisted settings that stood in for the journal during a clone, of this run or an earlier one."""
+        session = self._session
+        statements = []
+        if not isinstance(plan, DumpPlan):  # so the clone has succeeded, and its data stays
+            report = self._report_on_clone(plan.record)
+            own_parts = plan.own_parts if isinstance(plan, FinishClone) else None  # an earlier run has lost them
+            put_back(session, own_parts, report)
+            statements.append(report.statement())
+        session.run(*statements, *journal.unmark_restart(own_settings))
+        session.after_changes(lambda: record_databases(session))
+
+    def _report_on_clone(self, record: FillJournal) -> FillReport:
+        """Return the report on a new clone. Only the clone of a running server is going to be compared."""
+        if not is_backup_id(record.backup):
+            return FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
+        report = stored_report(record.backup)  # a comparison would read all of the source
+        verify = suggest("replicas verify", self._session.address)
+        report.remarks.append(f"To compare them with the source's, run {verify}.")  # stored, so it is text
+        return report
+
+    def _load_backup(self, plan: LoadBackup) -> None:
+        self._observer.step(f"Load backup {plan.dump.name}. It replaces the accounts")
+        self._replace_data(plan, plan.dump, lambda: plan.gtids)
+
+    def _stream_dump(self, plan: StreamDump) -> None:
+        dump = plan.dump
+        if plan.why_not_clone:
+            self._observer.note(Message("A clone is not possible: ", as_clause(plan.why_not_clone), "."))
+        self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
+        report = self._replace_data(plan, dump.sql, lambda: dump.gtids)
+        # The load may have been that of an earlier run, whose position only the report knows.
+        dump.at = self._session.after_changes(lambda: FilePosition.match(report.position), dump.at)
+
+    def _replace_data(self, plan: DumpPlan, dump: SqlDump, dump_gtids: Callable[[], ExecutedSet | str]) -> FillReport:
+        """Load and compare a dump. `dump_gtids` is called after the load, since a streamed dump has none before."""
+
+        def server_gtids() -> ExecutedSet | str:
+            gtids = dump_gtids()
+            if isinstance(gtids, str):  # the placeholder of a dry run
+                return gtids
+            return with_abandoned(gtids, self._cluster.state)
 
         return replace_data(
             self._session,
             find_client(self._session),
             dump,
-            position,
+            server_gtids,
             plan.record,
             connections=self._options.connections,
             accept_differences=self._options.accept_differences,
-            position=lambda: _copy_position(plan),
+            position=lambda: binlog_position(plan),
             users=[self._source_login.user],
         )
 
-    def _skip_abandoned(self, plan: ReplicaPlan) -> None:
-        """Make a clone count the GTIDs that its source has gone on without as executed. A dump's position has them."""
+    def _skip_abandoned(self, plan: FinalPlan) -> None:
+        """Make the server count as executed the GTIDs that the cluster has gone on without, and will never send.
+
+        A dump needs no such step, because `_replace_data` adds them to its GTIDs.
+        """
         abandoned = abandoned_gtids(self._cluster.state)
-        if abandoned and (lacking := abandoned.beyond(read_position(self._server_with_copy(plan)))):
+        if not abandoned:
+            return
+        lacking = abandoned.beyond(read_position(self._server_with_copy(plan)))
+        if lacking:
             self._session.run(f"SET GLOBAL {self._session.dialect.position_variable} = '+{lacking}'")
 
-    def _settle_clone(self, plan: ReplicaPlan) -> FillReport:
-        """Give a clone back its own parts, unless an earlier run has cloned it, and return its report."""
+    def _adapt_copy(self, plan: FinalPlan) -> None:
+        """Delete the channels that the copy has brought, disable its events, and activate its accounts and plugin."""
         session = self._session
-        if is_backup_id(plan.record.backup):  # a comparison would read all of the source
-            report = stored_report(plan.record.backup)
-            report.remarks.append(
-                f"To compare them with the source's, run {suggest('replicas verify', session.address)}."
-            )
-        else:
-            report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
-        put_back(session, plan.own_parts, report)
-        return report
+        self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
+        remove_channels(session)
+        activate_accounts(session)
+        copy = self._server_with_copy(plan)
+        plugin = semi_sync_plugin(copy) if _follows_clone(plan) else None  # the restart loads the donor's plugins
+        settle_semi_sync(session, plugin or semi_sync_plugin(session), copy, is_needed=self._cluster.has_failover)
+        _disable_events(session)
 
-    def _server_with_copy(self, plan: ReplicaPlan) -> DbaSession:
+    def _server_with_copy(self, plan: FinalPlan) -> DbaSession:
         """Return the server on which to look at the copied data. A dry run has made no copy, and goes by the donor."""
-        return self._session.after_changes(lambda: self._session, assumed=plan.donor or self._session)
+        donor = plan.donor if isinstance(plan, StreamDump | FinishClone) else None
+        return self._session.after_changes(lambda: self._session, assumed=donor or self._session)
 
     def _forget_filtered(self) -> None:
         """Tell the cluster if a server that lacked rows has got a full copy. Call it before that replicates again."""
@@ -413,19 +456,95 @@ class NewReplica:
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(replica))
 
     def _change_back(self, record: FillJournal) -> None:
-        originals, record.settings = record.settings, {}
+        """End the temporary settings, and save the journal without them."""
+        originals = record.settings
+        record.settings = {}
         change_back(self._session, originals, record.statement())
 
-    def _settle(self, plan: ReplicaPlan) -> None:
-        """Remove from the copy what made it its donor, and put its accounts and its plugin into effect."""
+    # Step 5: replicate and compare
+
+    @contextlib.contextmanager
+    def _final_accounts(self) -> Iterator[None]:
+        """After the block, give up the privileges that `activate_accounts` has kept."""
+        try:
+            yield
+        except BaseException:
+            with contextlib.suppress(ServerError):
+                self._session.run(FLUSH_PRIVILEGES)
+            raise
+        self._session.run(FLUSH_PRIVILEGES)
+
+    def _start_position(self, plan: FinalPlan) -> FilePosition | None:
+        """Return the position from which the filled server is to replicate, or None if it goes by GTID."""
         session = self._session
-        self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
-        remove_channels(session)
-        activate_accounts(session)
-        copy = self._server_with_copy(plan)
-        cloned = semi_sync_plugin(copy) if plan.clones else None  # the restart loads the donor's plugins
-        settle_semi_sync(session, cloned or semi_sync_plugin(session), copy, is_needed=self._cluster.has_failover)
-        _disable_events(session)
+        if not plan.record.position:
+            return None
+        if isinstance(plan, DumpPlan):
+            is_written = session.after_changes(lambda: anonymous_binlog(session))
+            at = None if is_written else binlog_position(plan)
+            problem = "was written to by a client"
+        else:  # an earlier run has loaded it, and it has replicated since
+            channel = ReplicaChannel(session, default=True)
+            channel.stop()
+            at = resume_position(session, channel, plan.record)
+            problem = "has not stopped at one position"
+        if at is None:
+            raise OperationError(
+                f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
+            )
+        return at
+
+    def _set_up_applier(self) -> None:
+        """Turn on parallel apply on a server that failover manages.
+
+        Any other server keeps its settings, because ``failover off`` would not find it to change them back.
+        """
+        if self._cluster.manages(self._session.address):
+            set_up_parallel_apply(self._session)
+
+    def _compare_clone(self) -> None:
+        session = self._session
+        accepts = self._options.accept_differences
+        report = FillReport.read(session)
+        if report.proof is Proof.DIFFERS:  # as an earlier run has found
+            if not accepts:
+                raise CopyDiffersError(session.address, report)
+            report.proof = Proof.ACCEPTED
+            report.save(session)
+        elif report.proof is Proof.CLONED:
+            self._observer.step(f"Compare {session.address} with {report.origin}")
+            compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
+            self.lag = catch_up(session, self._cluster)  # a failed comparison must not hide an error there
+
+    def _compare_physical_copy(self) -> None:
+        """Compare a physical copy with the source. Each run does, since the user may have repaired a difference."""
+        session = self._session
+        source = self._cluster.source
+        accepts = self._options.accept_differences
+        report = FillReport(Proof.CLONED, str(source))
+        try:
+            compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
+        except CopyDiffersError as error:
+            raise OperationError(
+                f"{session.address} differs from {source}",
+                Reason.DIFFERS,
+                cause=summarize(error.differences),
+                advice="Restore it from another snapshot or backup, or repair it, and run this again. With "
+                "--accept-differences, it stays a replica, but is never promoted or copied",
+            ) from error
+        if report.proof is Proof.EQUAL:
+            remove_marks(session, *Mark)
+        self.lag = catch_up(session, self._cluster)
+
+    def _warn_about_settings(self, variables: Variables) -> None:
+        """Name each setting with which the replica could apply a transaction differently than the source did."""
+        for name, value in exact_settings(variables, self._source_variables).items():
+            if name == "slave_ddl_exec_mode":  # MariaDB's default harms only a restore that skips transactions
+                continue
+            self._observer.note(
+                f"{self._session.address} has {name}={variables[name]!r} instead of {value!r}, so its data can come to "
+                "differ from the source's."
+            )
 
 
 def _disable_events(session: DbaSession) -> None:
@@ -440,5 +559,6 @@ def _disable_events(session: DbaSession) -> None:
     session.perform(disable, lambda: session.observer.note(description))
 
 
-def _copy_position(plan: ReplicaPlan) -> FilePosition | None:
-    return plan.dump.at if isinstance(plan.dump, StreamedDump) else plan.at
+def _follows_clone(plan: FinalPlan) -> bool:
+    """Return whether this run has cloned the server, or has tried to clone the donor whose dump it loads."""
+    return isinstance(plan, FinishClone | DumpAfterFailedClone)
