@@ -10,6 +10,7 @@ from kingbus_node.cli.replicas_verify import EXIT_CODES, print_verdict
 from kingbus_node.jobs.copies.verify.candidates import CandidateVerdict, verify_candidates
 from kingbus_node.jobs.copies.verify.compare import PATIENCE
 from kingbus_node.jobs.copies.verify.verdict import Outcome
+from kingbus_node.util.problems import Message
 
 
 def compare_candidates(job: JobOptions, form: Format, patience: float = PATIENCE) -> int:
@@ -21,7 +22,7 @@ def compare_candidates(job: JobOptions, form: Format, patience: float = PATIENCE
             for result in verify_candidates(context, patience):
                 results.append(result)
                 if result.against is None:
-                    context.observer.note(f"Error: cannot compare {result.server}: {result.error}")
+                    context.observer.note(Message(f"Error: cannot compare {result.server}: ", result.error))
                 elif form == "table":
                     context.observer.step(f"Compared {result.server}")  # which also ends the line of progress
                     print_verdict(result.server, result.against, result.verdict, form)
@@ -34,7 +35,9 @@ def compare_candidates(job: JobOptions, form: Format, patience: float = PATIENCE
     outcomes = {result.outcome for result in results}
     if Outcome.DIFFERENT in outcomes:
         return EXIT_CODES[Outcome.DIFFERENT]
-    return EXIT_CODES[Outcome.INCOMPLETE if failure or Outcome.INCOMPLETE in outcomes else Outcome.EQUAL]
+    if failure or Outcome.INCOMPLETE in outcomes:
+        return EXIT_CODES[Outcome.INCOMPLETE]
+    return EXIT_CODES[Outcome.EQUAL]
 
 
 def _as_json(result: CandidateVerdict) -> dict[str, object]:
@@ -43,6 +46,6 @@ def _as_json(result: CandidateVerdict) -> dict[str, object]:
         "server": str(result.server),
         "result": result.outcome.value,
         "findings": [str(finding) for finding in (*verdict.differences, *verdict.uncompared)],
-        "notes": verdict.notes,
-        "error": result.error,
+        "notes": [str(note) for note in verdict.notes],
+        "error": None if result.error is None else str(result.error),
     }

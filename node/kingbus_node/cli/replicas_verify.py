@@ -11,6 +11,7 @@ from kingbus_node.cli.output import Format, print_data, print_result, printable
 from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 EXIT_CODES: Final = {Outcome.EQUAL: 0, Outcome.DIFFERENT: 1, Outcome.INCOMPLETE: 3}
 
@@ -26,7 +27,7 @@ def print_failure(server: Address, error: str, form: Format) -> None:
     print_data(result, form)
 
 
-def _as_lines(verdict: Verdict, server: Address, expected: Address) -> Sequence[str]:
+def _as_lines(verdict: Verdict, server: Address, expected: Address) -> Sequence[Text]:
     compared = f"{_count(verdict.tables, 'table')} with {_count(verdict.rows, 'row')}"
     if verdict.objects:
         compared += f", and {_count(verdict.objects, 'other object')}"
@@ -51,7 +52,7 @@ def _as_json(verdict: Verdict, outcome: Outcome) -> Mapping[str, object]:
         "objects": verdict.objects,
         "differences": [_difference_as_json(difference) for difference in verdict.differences],
         "uncompared": [{**_name_as_json(one.name), "reason": one.reason} for one in verdict.uncompared],
-        "notes": verdict.notes,
+        "notes": [str(note) for note in verdict.notes],
     }
 
 

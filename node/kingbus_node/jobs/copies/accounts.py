@@ -29,7 +29,7 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
 
 def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[str]:
     """Yield what a server still needs after it has loaded the system tables of `version`. Raises ServerError."""
-    if () < version[:2] < session.dialect.series:
+    if version and version[:2] < session.dialect.series:
         yield (
             f"{session.address} gets the system tables of version {version[0]}.{version[1]}, with which statements "
             f"such as GRANT may fail, in replication too. After this command, {session.dialect.how_to_upgrade}. "

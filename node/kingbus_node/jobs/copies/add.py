@@ -21,22 +21,26 @@ from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
 class AddReplicaRequest:
+    """The server that is to become a replica, the origin of its data, and its replication account."""
+
     server: Address
     fill: FillOptions
     user: str | None = None  # with which it replicates
     password_file: Path | None = None  # by default, the cluster's files have the password
-    node_ca: str = ""
-    only_checks: bool = False  # what `NewReplica.check` does
+    node_ca: str = ""  # a file on the server's host, with which it verifies the nodes' certificates
+    only_checks: bool = False  # run the checks as if the server were already empty, and change nothing
 
 
 @dataclass(frozen=True, slots=True)
 class AddReplicaResult:
     report: FillReport | None  # None if the server already was a replica
-    lag: float = 0.0  # see `catch_up`
+    lag: float = 0.0  # 0 if it has caught up, or else the seconds by which it stays behind the source
 
 
 def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaResult:
@@ -56,9 +60,9 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
             try:
                 replica.check(account)
             except ThawNeededError as error:  # the command that has started this check gets only a reason and a text
+                advice = Message("see ", suggest("archive verify", "--list-cold"))
                 raise OperationError(
-                    "the backup or its binlogs are in cold storage: see `kingbus archive verify --list-cold`",
-                    Reason.BACKUP,
+                    "the backup or its binlogs are in cold storage", Reason.BACKUP, advice=advice
                 ) from error
             return AddReplicaResult(None)
         return AddReplicaResult(replica.add(account), replica.lag)
@@ -67,8 +71,10 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
 def backup_or_source(
     context: JobContext, server: Address, fill: FillOptions, check: Callable[[FillOptions], None]
 ) -> FillOptions:
-    """Return the options that fill the server, once they have passed the `check`. Without a backup, the donor is the
-    source: a candidate could not be promoted while it is being copied.
+    """Return the options that fill the server, once they have passed the `check`.
+
+    If the user has named no copy, and no backup fits, the donor is the source. It is not a candidate, because that
+    could not be promoted while it is being copied.
     """
     if not (fill.donor or fill.backup or fill.archive):
         try:

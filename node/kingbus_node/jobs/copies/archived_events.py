@@ -38,7 +38,9 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     file_id = LogState.from_json(obj.snapshot).file_id
     # An object can have 100,000 entries. Those before the first bytes that look like the GTID need no decoding.
     start = data.find(struct.pack("<QI", gtid.sequence, gtid.domain))
-    for at, header in headers_in(data) if start >= 0 else ():
+    if start < 0:
+        return
+    for at, header in headers_in(data):
         if header.kind != Kind.DATA or header.index > min(last, obj.last):
             continue
         if header.flags & Flag.FILE_START:

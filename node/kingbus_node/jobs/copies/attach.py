@@ -6,6 +6,7 @@ import contextlib
 import math
 import time
 import zlib
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -25,6 +26,8 @@ from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, LOGIN_ERRORS, 
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.follow import Follower
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
@@ -44,8 +47,9 @@ class ReplicationAccount:
 
 
 def check_account(session: DbaSession, cluster: ClusterView, account: ReplicationAccount) -> None:
-    """Raise OperationError if the server could not replicate with the account. Only note it if this machine cannot
-    tell.
+    """Raise OperationError if the server could not replicate from the cluster with the account.
+
+    If this machine cannot try the account, because it reaches no node or lacks the CA file, only note that.
     """
     if not cluster.nodes:
         raise OperationError(
@@ -68,27 +72,38 @@ def check_account(session: DbaSession, cluster: ClusterView, account: Replicatio
         if account.ca:
             raise OperationError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
         session.observer.note(f"{lacks}, so it will replicate without encryption.")
-    problem = f"this machine lacks {account.ca}"
-    if not account.ca or Path(account.ca).is_file():
-        tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
-        login = Login(account.user, account.password.encode(), tls, origin="check --user and --password-file")
-        for node in cluster.nodes:
-            try:
-                with contextlib.closing(login.connect(node)) as connection:
-                    granted = read_grants(connection).global_privileges
-            except Refused as error:
-                raise OperationError(str(error), Reason.PRIVILEGES) from error
-            except Disconnected as error:
-                problem = str(error)
-                continue
-            if "REPLICATION SLAVE" not in granted:
-                raise OperationError(
-                    f"{account.user} may not replicate from the cluster, because it lacks REPLICATION SLAVE there. "
-                    "Name another user with --user",
-                    Reason.PRIVILEGES,
-                )
-            return
-    session.observer.note(f"The account {account.user} cannot be checked in advance: {problem}.")
+    why_not_tried = _try_account(cluster, account)
+    if why_not_tried is not None:
+        session.observer.note(Message(f"The account {account.user} cannot be checked in advance: ", why_not_tried, "."))
+
+
+def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | None:
+    """Log in to the first node that answers, and raise OperationError unless the account may replicate from it.
+
+    Return None if it may, or else why this machine could not try it.
+    """
+    if account.ca and not Path(account.ca).is_file():
+        return f"this machine lacks {account.ca}"
+    tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
+    login = Login(account.user, account.password.encode(), tls, origin="check --user and --password-file")
+    last_failure = Message()
+    for node in cluster.nodes:
+        try:
+            with contextlib.closing(login.connect(node)) as connection:
+                granted = read_grants(connection).global_privileges
+        except Refused as error:
+            raise OperationError(Message(error), Reason.PRIVILEGES) from error
+        except Disconnected as error:
+            last_failure = Message(error)
+            continue
+        if "REPLICATION SLAVE" not in granted:
+            raise OperationError(
+                f"{account.user} may not replicate from the cluster, because it lacks REPLICATION SLAVE there. "
+                "Name another user with --user",
+                Reason.PRIVILEGES,
+            )
+        return None
+    return last_failure
 
 
 def replicates_from(session: DbaSession, cluster: ClusterView) -> bool:
@@ -107,23 +122,19 @@ def attach(
     """
     channel = ReplicaChannel(session, default=True)
     variables = session.variables()
-    has_list = session.dialect.has_source_list and at is None  # a list needs GTIDs
+    # MySQL 8 can keep a list of nodes, and go to the next if one fails. That needs GTIDs.
+    has_list = session.dialect.has_source_list and at is None
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
     channel.stop()
     stop_writes(session)
     timeout = min(_NET_TIMEOUT, int(variables["replica_net_timeout"]))
     change(session, {"replica_net_timeout": str(timeout)}, persist=True)
-    options: dict[str, str | float] = {"SSL": int(session.has_tls), "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
-    if account.ca:
-        options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
-    # With a list, the count is that of the attempts before the next node.
-    options |= supported_options(session.dialect, {"RETRY_COUNT": 1 if len(nodes) > 1 else ENDLESS_RETRIES})
+    changes_nodes = len(nodes) > 1
+    options = _channel_options(session, account, timeout, changes_nodes=changes_nodes)
     if has_list:
-        options["CONNECTION_AUTO_FAILOVER"] = int(len(nodes) > 1)
-        add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"
-        listed = [add.format(quote(node.host), node.port) for node in nodes] if len(nodes) > 1 else []
-        session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed)
+        options["CONNECTION_AUTO_FAILOVER"] = int(changes_nodes)
+        _replace_node_list(session, nodes if changes_nodes else ())
     first = nodes[zlib.crc32(str(session.address).encode()) % len(nodes)]  # spreads the replicas over the nodes
     channel.point_at(first, account.user, account.password, options, at=at)
     _ignore_provider_tables(session, channel)
@@ -140,9 +151,29 @@ def attach(
         )
 
 
+def _channel_options(
+    session: DbaSession, account: ReplicationAccount, timeout: int, *, changes_nodes: bool
+) -> dict[str, str | float]:
+    """Return the options for TLS, heartbeats and retries. `timeout` is the server's replica_net_timeout."""
+    options: dict[str, str | float] = {"SSL": int(session.has_tls), "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
+    if account.ca:
+        options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
+    # With a list, the count is that of the attempts before the next node.
+    options |= supported_options(session.dialect, {"RETRY_COUNT": 1 if changes_nodes else ENDLESS_RETRIES})
+    return options
+
+
+def _replace_node_list(session: DbaSession, nodes: Sequence[Address]) -> None:
+    """Set the nodes among which the default channel chooses another when its connection fails."""
+    add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"
+    additions = [add.format(quote(node.host), node.port) for node in nodes]
+    session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *additions)
+
+
 def _ignore_provider_tables(session: DbaSession, channel: ReplicaChannel) -> None:
-    """Keep the changes of those tables of a provider from stopping the channel, of which the copy has no exact
-    rows.
+    """Make the channel skip the changes to a cloud provider's own tables, which would stop it.
+
+    The copy of a provider's server, such as one of Amazon RDS, does not have the exact rows of those tables.
     """
     managed = session.after_changes(lambda: ManagedCopy.read(session))
     if managed is not None and managed.ignored:
@@ -165,7 +196,8 @@ def stop_writes(session: DbaSession) -> None:
 def make_read_only(session: DbaSession) -> None:
     """Keep out all writes, on MySQL also an administrator's, and also after a restart where the server can."""
     if session.dialect.has_super_read_only:
-        session.run(f"SET {'PERSIST' if session.can_persist else 'GLOBAL'} super_read_only = 'ON'")
+        scope = "PERSIST" if session.can_persist else "GLOBAL"
+        session.run(f"SET {scope} super_read_only = 'ON'")
         session.assume({"super_read_only": "ON"})
 
 
@@ -179,7 +211,7 @@ def catch_up(session: DbaSession, cluster: ClusterView) -> float:
 
 
 def describe_lag(lag: float) -> str:
-    """Return the clause for a result of `catch_up`."""
+    """Return the clause that follows "is a replica of the cluster," for a result of `catch_up`."""
     return f"but is about {lag:,.0f} s behind, and is not gaining on the source" if lag else "and has caught up"
 
 
@@ -189,7 +221,10 @@ def await_position(session: DbaSession, goal: Position) -> None:
 
 
 def _await_cluster(session: DbaSession, cluster: ClusterView) -> float:
-    # After a round, the server lacks only what was committed during it. So its duration is the lag, by one clock.
+    """Wait for the cluster's present position, round after round, and return the result for `catch_up`.
+
+    After a round, the server lacks only what was committed during it. So its duration is the lag, by one clock.
+    """
     previous = math.inf
     while True:
         started = time.monotonic()
@@ -209,6 +244,8 @@ def _await_cluster(session: DbaSession, cluster: ClusterView) -> float:
 
 
 class _CatchUp(Follower):
+    """Waits for a server's default channel, which reads from the cluster."""
+
     def __init__(self, session: DbaSession, goal: Position) -> None:
         super().__init__(session, ReplicaChannel(session, default=True))
         self._goal = goal

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 from pymysql.constants import ER
@@ -36,6 +36,7 @@ _ADVICE: Final = "Try again when that statement has finished, or allow a longer 
 
 
 def _gave_way(copy: str, blocked: str, seconds: float, advice: str = _ADVICE) -> ContentionError:
+    """Return the error for a `copy`, such as "the dump of db1", that was stopped for the sake of another session."""
     return ContentionError(f"{copy} was stopped, because it blocked {blocked} for more than {seconds:g} s. {advice}")
 
 
@@ -97,7 +98,7 @@ class DumpGuard(Background):
         self._sessions = sessions
         self._limit = limit
         self._stays_connected = stays_connected
-        self._since: dict[str, float] = {}  # for each table that is blocked
+        self._since: dict[str, float] = {}  # for each table that is blocked, the `time.monotonic` since when it is
         self._error: ContentionError | None = None
         self._server = self._open() if stays_connected else None
 
@@ -107,6 +108,7 @@ class DumpGuard(Background):
             raise self._error
 
     def _open(self) -> ServerConnection:
+        """Open the guard's own connection, on which a read gives up as soon as it can when it meets a lock."""
         with contextlib.ExitStack() as stack:
             server = stack.enter_context(contextlib.closing(self._connect()))
             server.set_timeout(QUERY_TIMEOUT)
@@ -121,6 +123,7 @@ class DumpGuard(Background):
             self._server = None
 
     def _run(self) -> None:
+        """Inspect the server twice a second while the dump holds tables, or less often if that takes long."""
         pause = _INTERVAL
         while not self._stopping.wait(pause):
             pause = _INTERVAL
@@ -140,25 +143,27 @@ class DumpGuard(Background):
         self._disconnect()
 
     def _inspect(self, server: Queries) -> None:
+        """Find the dump's tables that another session waits for. Kill the dump if one has waited for too long."""
         began = time.monotonic()
         others = {(one.id, one.host): one for one in read_sessions(server)}
         own = {held: others.pop(held.session) for held in self._sessions if held.session in others}
         waiters = [one for one in others.values() if one.state.startswith(_FOR_TABLE)]
-        if self._grants.has("PROCESS") and not waiters:
+        if self._grants.has("PROCESS") and not waiters:  # without PROCESS, the list lacks other users' sessions
             self._since = {}
             return
-        kept = set[str]().union(*(held.kept.copy() for held in own))
-        read = {held.current for held, one in own.items() if held.current and not one.state.startswith(_FOR_TABLE)}
-        tables = kept | read
+        kept = set[str]().union(*(held.kept.copy() for held in own))  # locked until the dump ends
+        being_read = {
+            held.current for held, one in own.items() if held.current and not one.state.startswith(_FOR_TABLE)
+        }
+        tables = kept | being_read
         blocked = _find_blocked(server, tables & self._since.keys()) or _find_blocked(server, tables)
-        earlier, self._since = self._since, {table: self._since.get(table, began) for table in blocked}
+        earlier = self._since
+        self._since = {table: earlier.get(table, began) for table in blocked}
         for table in earlier.keys() & blocked:
             limit = self._limit * self._kept_share if table in kept else self._limit
             if time.monotonic() - earlier[table] >= limit:
                 self._error = self._explain(server, _describe_wait(table, waiters), limit, is_kept=table in kept)
-                for one in own.values():
-                    with contextlib.suppress(QueryError):  # it has just ended
-                        server.query(f"KILL {one.id}")
+                _kill(server, own.values())
                 return
 
     def _explain(self, server: Queries, blocked: str, limit: float, *, is_kept: bool) -> ContentionError:
@@ -182,7 +187,14 @@ class ComparisonGuard(DumpGuard):
         return _gave_way(f"the comparison on {self._address}", blocked, limit, advice)
 
 
+def _kill(server: Queries, sessions: Iterable[ServerSession]) -> None:
+    for session in sessions:
+        with contextlib.suppress(QueryError):  # it has just ended
+            server.query(f"KILL {session.id}")
+
+
 def _describe_wait(table: str, waiters: Sequence[ServerSession]) -> str:
+    """Name the session that is most likely the first to wait for a table, and that table."""
     name = table.rpartition("`.`")[2][:-1].lower()
     # The others queue behind the first. It may use the table without naming it, as DROP DATABASE does.
     first = max(waiters, key=lambda one: (name in one.statement.lower(), one.seconds), default=None)

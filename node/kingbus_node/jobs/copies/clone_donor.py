@@ -61,7 +61,8 @@ class CloneDonor:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
             self._listener = addresses.listen(local_host, listen.port, _BACKLOG)  # the address is forwarded here
-        self.address = Address(local_host if listen.host in _ANY else listen.host, self._listener.getsockname()[1])
+        host = local_host if listen.host in _ANY else listen.host
+        self.address = Address(host, self._listener.getsockname()[1])
 
     def __enter__(self) -> Self:
         self._accepting = in_thread("clone-listener", self._accept)
@@ -81,6 +82,7 @@ class CloneDonor:
             raise self._failure
 
     def _accept(self) -> None:
+        """Accept connections until the listener is closed, and serve each in a thread."""
         while True:
             with contextlib.suppress(ConnectionError):
                 channel = ClientChannel(self._listener.accept()[0], timeout=None)
@@ -92,6 +94,7 @@ class CloneDonor:
                 threading.Thread(target=self._serve, args=(channel,), name="clone-donor", daemon=True).start()
 
     def _serve(self, channel: ClientChannel) -> None:
+        """Log a client in, and answer its clone requests until it leaves."""
         try:
             with contextlib.suppress(DisconnectedError, PeerTimeoutError):  # the recipient reports these
                 try:
@@ -108,6 +111,7 @@ class CloneDonor:
                 del self._channels[channel]
 
     def _log_in(self, channel: ClientChannel) -> None:
+        """Run MySQL's handshake. Raises MySQLError unless the client has TLS, and this donor's user and password."""
         channel.set_deadline(_LOGIN_TIMEOUT)
         offered = capabilities.offered(mariadb=False, tls=True)
         plugin = auth.Plugin.CACHING_SHA2
@@ -130,11 +134,13 @@ class CloneDonor:
         if step.outcome is not auth.Outcome.ACCEPTED or response.user != self.user.encode():
             raise errors.error(errors.ErrorCode.ACCESS_DENIED, "Access denied")
         with self._lock:
-            self.logged_in = self._channels[channel] = True
+            self.logged_in = True
+            self._channels[channel] = True
         channel.set_deadline(None)
         channel.send_packets((*step.packets, ok_packet()))
 
     def _converse(self, channel: ClientChannel) -> None:
+        """Answer the commands of one clone request. Each answer ends with COMPLETE, or with an error."""
         command = b""
         while command != bytes([Command.EXIT]):
             command = channel.recv_packet(_MAX_COMMAND, new_command=True)
@@ -166,6 +172,7 @@ class CloneDonor:
                 raise OperationError("a clone backup is sent on one connection, which cannot be resumed", Reason.LOAD)
 
     def _play(self, channel: ClientChannel) -> None:
+        """Send the backup's data, and stop early if the recipient has reported an error."""
         parts = self._store.read(self._backup)
         self.sent = len(next(parts))  # the offer
         for part in parts:

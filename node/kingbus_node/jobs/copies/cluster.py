@@ -31,7 +31,8 @@ from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import Suggestion, suggest
 from kingbus_node.util.waiting import polling, wait_until
 
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
@@ -78,6 +79,7 @@ class ClusterView:
 
     @property
     def by_position(self) -> bool:
+        """Whether the source has no GTIDs, so that replicas go by binlog file and position."""
         return self.state.metadata.by_position
 
     def name_for(self, replica: Dialect) -> str:
@@ -90,17 +92,21 @@ class ClusterView:
         return ServerIdentity(source.server_id, source.server_uuid.lower())
 
     def manages(self, server: Address) -> bool:
+        """Return whether failover is on, and the server is the source, a candidate or a read replica."""
         return self.has_failover and str(server) in self.managed
 
     def was_source(self, identity: ServerIdentity) -> bool:
+        """Return whether the server with this identity is, or once was, the cluster's source."""
         return identity.key in (known.identity for known in self.state.metadata.known_sources.values())
 
-    def rebuild_command(self, server: object) -> str:
+    def rebuild_command(self, server: object) -> Suggestion:
         """Name the command that rebuilds a server. Without an archive, it has no backup to load."""
-        donor = () if self.state.metadata.archive else ("--from", self.source)
-        return str(suggest("source rejoin", server, "--rebuild", *donor))
+        if self.state.metadata.archive:
+            return suggest("source rejoin", server, "--rebuild")
+        return suggest("source rejoin", server, "--rebuild", "--from", self.source)
 
     def refresh(self) -> None:
+        """Read the state of the cluster's log again."""
         self.state = self.read_state()
 
     def find_filtered(self, session: DbaSession) -> Filtered | None:
@@ -119,10 +125,15 @@ class ClusterView:
         """Raise OperationError for a source that may have lost rows in a crash. Its copy would replace better data."""
         self.refresh()
         boot = self.state.metadata.lossy_boots.get(str(self.source))
-        if boot is not None and read_identity(session).key == self.source_identity.key and read_boot(session) != boot:
+        if boot is None:  # the source has no setting with which a crash loses rows
+            return
+        is_source = read_identity(session).key == self.source_identity.key
+        if is_source and read_boot(session) != boot:  # it has restarted since it was seen with such a setting
             raise OperationError(
-                f"{session.address} must not be copied: it may have lost rows in a crash. See `kingbus status`",
+                f"{session.address} must not be copied",
                 Reason.DIFFERS,
+                cause="it may have lost rows in a crash",
+                advice=Message("See ", suggest("status")),
             )
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
@@ -171,8 +182,10 @@ class ClusterView:
         """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
         starts `at` a file and position, or else after those.
         """
-        if self.state.metadata.may_lack_anonymous(position) if at is None else self.binlogs.read_created(at) is None:
-            return False
+        if at is None and self.state.metadata.may_lack_anonymous(position):
+            return False  # GTIDs cannot tell which of the transactions without a GTID it has
+        if at is not None and self.binlogs.read_created(at) is None:
+            return False  # the nodes no longer have that file
         position = with_abandoned(position, self.state)
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
         if self.state.unlogged:
@@ -193,7 +206,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     for _ in polling(_FIRST_BINLOG_WAIT, _POLL_INTERVAL):
         status = client.status()
         if client.stale:
-            raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
+            raise OperationError(client.stale, advice="Try again, or name another node with --admin")
         serving = client.serving()
         state = log_state(serving)
         if state.executed is not None:
@@ -212,7 +225,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
             )
         if status.source.state in ("refused", "stopped"):
             break
-    raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
+    raise OperationError("the cluster has no binlogs yet", advice=Message("see ", suggest("status")))
 
 
 def _managed_servers(client: AdminClient, status: Status) -> list[str]:
@@ -224,4 +237,5 @@ def _managed_servers(client: AdminClient, status: Status) -> list[str]:
 
 
 def log_state(serving: Serving) -> LogState:
+    """Return the state of the cluster's log, which a node's answer has as JSON text."""
     return LogState.from_json(json.loads(serving.log))

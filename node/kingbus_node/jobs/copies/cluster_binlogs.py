@@ -41,7 +41,7 @@ class ApiBinlogs:
             yield from iter(partial(read, CHUNK), b"")
 
     def read_from_gtid(self, gtid: MariadbGtid) -> Generator[bytes | EventBlock]:
-        """Implement `history.ReadLog`."""
+        """Yield the events from a MariaDB transaction to the end of its file, or none if no file has it."""
         if (start := self.find(str(gtid))) is not None:
             yield from self.read(start)
 

@@ -20,10 +20,11 @@ from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_posit
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.history import History, check_history, describe_unproven
-from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _CHUNK: Final = 1 << 20
 
@@ -35,7 +36,7 @@ def check_donor(
     part of the cluster's history.
     """
     name = donor.address
-    earlier = cluster.state
+    earlier = cluster.state  # from before the donor's position is read; later steps refresh the cluster's
     if donor.dialect.flavor is not cluster.flavor:
         raise OperationError(
             f"{name} runs {donor.dialect.flavor}, but the source runs {cluster.flavor}. Name another server with "
@@ -52,13 +53,7 @@ def check_donor(
             "Check both addresses",
             Reason.IN_USE,
         )
-    if command := unfinished_command(donor):
-        raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
-    if filtered := cluster.find_filtered(donor):
-        raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
-    cluster.refuse_doubted_source(donor)
-    if doubt := cluster.find_doubt(donor):
-        raise OperationError(f"{name} must not be copied: it {doubt.describe(name, cluster.source)}", Reason.DIFFERS)
+    _refuse_doubtful_data(donor, cluster)
     gtids = read_data_position(donor)
     if earlier.metadata.by_position:
         refuse_unless_source(name, identity, earlier)
@@ -76,6 +71,19 @@ def check_donor(
         )
     check_gtids(donor, cluster, gtids)
     return gtids, None
+
+
+def _refuse_doubtful_data(donor: DbaSession, cluster: ClusterView) -> None:
+    """Raise OperationError for a donor that may lack rows, whatever its GTIDs say."""
+    name = donor.address
+    if command := unfinished_command(donor):
+        raise unfinished_error(command, name, advice="Use another server")
+    if filtered := cluster.find_filtered(donor):
+        raise OperationError(Message(f"{name} ", filtered.describe("Use another server")), Reason.FILTERED)
+    cluster.refuse_doubted_source(donor)
+    if doubt := cluster.find_doubt(donor):
+        cause = Message("it ", doubt.describe(name, cluster.source))
+        raise OperationError(f"{name} must not be copied", Reason.DIFFERS, cause=cause)
 
 
 def check_gtids(server: DbaSession, cluster: ClusterView, gtids: ExecutedSet) -> History:
@@ -102,9 +110,10 @@ def _await_anchor(donor: DbaSession, cluster: ClusterView, anchor: Anchor) -> Fi
     """Return the anchor's position once the cluster has it. Raises OperationError."""
     if not cluster.has_anchor(anchor, donor.observer.check_interrupt):
         raise OperationError(
-            f"the cluster does not have {anchor.position} as {donor.address} wrote it: it is behind, or that server "
-            "was reset or restored. See `kingbus status`, and try again",
+            f"the cluster does not have {anchor.position} as {donor.address} wrote it",
             Reason.POSITION,
+            cause="it is behind, or that server was reset or restored",
+            advice=Message("See ", suggest("status"), ", and try again"),
         )
     return anchor.position
 
@@ -131,14 +140,22 @@ class StreamedDump:
         """Those of the dump once it has ended; before that, as in a dry run, a placeholder."""
         now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
         self.sql = SqlDump(
-            str(donor.address), 0, now, self._chunks, donor.dialect.version, lambda: self._dump.fingerprints
+            name=str(donor.address),
+            size=0,
+            taken=now,
+            chunks=self._chunks,
+            version=donor.dialect.version,
+            fingerprints=lambda: self._dump.fingerprints,
         )
 
     def _chunks(self) -> Iterator[bytes]:
+        """Take the dump and yield its SQL. At the end, set `gtids` and `at`."""
         donor = self._donor
         earlier = self._cluster.state
+        anchor = None
         with self._dump as dump:
-            anchor = None if dump.position is None else read_anchor(donor.login, donor.address, dump.position, earlier)
+            if dump.position is not None:
+                anchor = read_anchor(donor.login, donor.address, dump.position, earlier)
             yield from dump.chunks(_CHUNK)
         for warning in dump.warnings:
             donor.observer.note(warning)

@@ -115,7 +115,9 @@ class Dump:
         self._by_position = by_position
         self._max_blocking_time = max_blocking_time
         self._lock_wait = max(1, int(min(_LOCK_WAIT, max_blocking_time)))
-        self._write_locks = self._write_locks_may_help = False  # see `BusyTables`
+        # Without the global read lock, `BusyTables` locks tables for reading. Write locks are the last resort.
+        self._write_locks = False
+        self._write_locks_may_help = False
         self.position: FilePosition | None = None
         """With `by_position`, the snapshot's position in the server's own binlog."""
         self.fingerprints: Fingerprints | None = None
@@ -156,21 +158,27 @@ class Dump:
         return self
 
     def _open_with_most_connections(self) -> _Obstacle | None:
+        """Start the dump, with fewer connections than wanted if the server refuses them or is too busy.
+
+        Return None once it has started, or else the obstacle.
+        """
         count = self._connections
         while True:
             try:
-                if (obstacle := self._open(count)) is not _Obstacle.BUSY or count == 1:
+                obstacle = self._open(count)
+                if obstacle is not _Obstacle.BUSY or count == 1:
                     return obstacle
-                count = 1
+                count = 1  # fewer snapshots fit into a shorter pause
                 why = "its commits did not pause for long enough"
             except Disconnected as error:
                 if error.code not in _TOO_MANY or count == 1:
                     raise
-                count, why = count // 2, str(error)
+                count //= 2
+                why = str(error)
             self.warnings = [f"Read {self._address} with {count} of {self._connections} connections: {why}"]
 
     def _open(self, count: int) -> _Obstacle | None:
-        """Start with `count` connections for rows, or leave none open."""
+        """Start the dump with `count` connections for rows, or else return the obstacle and leave none open."""
         with contextlib.ExitStack() as stack, contextlib.closing(self._connect()) as connection:
             sessions = count + 1 if count > 1 else 1
             # These end once the snapshot is closed.
@@ -221,13 +229,22 @@ class Dump:
             self._guard.check()
             raise
         self._check_unchanged(set(), is_last=True)
+        self._check_row_counts(script, fingerprints)
+        self.fingerprints = fingerprints
+        self.omissions = script.omissions
+        self._collect_warnings(script)
+
+    def _check_row_counts(self, script: DumpScript, fingerprints: Fingerprints) -> None:
+        """Raise OperationError unless the dump has as many rows of each table as its fingerprint has counted."""
         for (database, table), expected in fingerprints.row_counts().items():
-            if (written := script.row_counts.get((database, table), 0)) != expected:
+            written = script.row_counts.get((database, table), 0)
+            if written != expected:
                 raise OperationError(
                     f"the dump of {self._address} has {written} rows of {database}.{table}, but the server counts "
                     f"{expected} in the same snapshot. Run CHECK TABLE on it, and try again with --connections 1"
                 )
-        self.fingerprints, self.omissions = fingerprints, script.omissions
+
+    def _collect_warnings(self, script: DumpScript) -> None:
         self.warnings += [*script.warnings, *self._sys_warnings]
         if self._lacks_temporary_tables:
             self.warnings.append(temporary_tables_warning(self._address))
@@ -268,6 +285,11 @@ class Dump:
             return take_fingerprints(self._snapshot, existed, count)
 
     def _check_unchanged(self, finished: set[TableName], *, is_last: bool) -> None:
+        """Raise ContentionError if something that the snapshot does not hold still, such as a definition, has changed.
+
+        `finished` are the tables whose rows have all been read. Only the check that `is_last` is sure to find a change.
+        """
+
         def connect() -> ServerConnection:
             connection = self._connect()
             if not is_last:  # the dump stands still meanwhile, and DDL may be waiting for it
@@ -293,6 +315,7 @@ class Dump:
         return read_data_position(connection) != self.gtids or self._read_position(connection) != self.position
 
     def _connect(self) -> ServerConnection:
+        """Open a connection. If the server has too many, wait a moment: it may still count some that we closed."""
         refusal = Disconnected()
         for _ in polling(_CLOSE_WAIT, _RETRY_DELAY):
             try:
@@ -353,6 +376,10 @@ class Dump:
         return True
 
     def _start_without_lock(self, connection: ServerConnection, *, list_names: bool) -> _Obstacle | None:
+        """Try to take all snapshots in a pause between commits, with ever more tables locked to cause such a pause.
+
+        Return None if that has worked, or else the last obstacle.
+        """
         self._check_privileges_without_lock(connection)
         self._managed = self._managed or ManagedCopy()
         # DDL is counted when it starts, so the check at the end of the dump would miss one that is running already.
@@ -375,6 +402,7 @@ class Dump:
         return obstacle
 
     def _check_privileges_without_lock(self, connection: ServerConnection) -> None:
+        """Raise OperationError if the account cannot see whether a commit is under way, and the binlog's position."""
         needed = ("PROCESS", connection.dialect.binlog_monitor_privilege)
         if missing := self._grants.missing(needed):
             raise OperationError(
@@ -410,6 +438,7 @@ class Dump:
 
 
 def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
+    """Yield the same bytes in chunks of exactly `size`, and a shorter last one."""
     held: list[memoryview] = []
     room = size
     for piece in pieces:

@@ -56,7 +56,10 @@ class DumpContents:
             return bool(entry.end) and _object_of(entry) in tables
 
         def entries() -> Iterator[OutlineEntry]:
-            found = self._around(skipped[0].start, skipped[-1].stop) if scope is None else self._entries(scope)
+            if scope is None:
+                found = self._around(skipped[0].start, skipped[-1].stop)
+            else:
+                found = self._entries(scope)
             return (entry for entry in found if not is_skipped(entry))
 
         skipped = [range(entry.start, entry.end) for entry in self._outline.entries() if is_skipped(entry)]
@@ -78,6 +81,7 @@ class DumpContents:
         yield OutlineEntry(SESSION, start=end, end=self._dump.size)
 
     def _assemble(self, entries: Callable[[], Iterable[OutlineEntry]]) -> SqlDump:
+        """Return the dump that consists of some entries of the outline. `entries` is called again for each reading."""
         ranges = []
         size = 0
         for entry in entries():
@@ -88,11 +92,13 @@ class DumpContents:
         return replace(self._dump, size=size, chunks=lambda: self._chunks(entries(), ranges), ranges=read)
 
     def _entries(self, scope: Scope) -> Iterator[OutlineEntry]:
+        """Yield the entries of the objects in `scope`, and the session's settings between them."""
         for entry in self._outline.entries():
             if entry.kind == SESSION or ((name := _object_of(entry)) is not None and scope(name)):
                 yield entry
 
     def _chunks(self, entries: Iterable[OutlineEntry], ranges: Sequence[range]) -> Iterator[bytes]:
+        """Yield each entry's statement from the outline, or its rows from the dump, where they are in `ranges`."""
         dump = self._dump
         parts = _with_offsets(dump.chunks()) if dump.parts is None else dump.parts(ranges)
         offset = 0
@@ -120,7 +126,8 @@ def _leave_out(tables: Collection[ObjectName], chunks: Iterable[bytes]) -> Itera
     for kind, text, database, table in read_pieces(chunks):
         if kind is PieceKind.UPKEEP or ObjectName.of_table(database, table) not in tables:
             kept.append(text)
-        if (read := read + len(text)) >= _CHUNK:
+        read += len(text)
+        if read >= _CHUNK:
             yield b"".join(kept)
             kept = []
             read = 0
@@ -128,11 +135,14 @@ def _leave_out(tables: Collection[ObjectName], chunks: Iterable[bytes]) -> Itera
 
 
 def _object_of(entry: OutlineEntry) -> ObjectName | None:
+    """Return the database, trigger or table that an entry belongs to, or None for any other entry."""
     if entry.kind == Kind.DATABASE:
         return ObjectName(Kind.DATABASE, entry.database)
     if entry.kind == Kind.TRIGGER:
         return ObjectName(Kind.TRIGGER, entry.database, entry.name, entry.table)
-    return ObjectName.of_table(entry.database, entry.table) if entry.kind == Kind.TABLE else None
+    if entry.kind == Kind.TABLE:
+        return ObjectName.of_table(entry.database, entry.table)
+    return None
 
 
 def _with_offsets(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:

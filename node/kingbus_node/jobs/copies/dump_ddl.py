@@ -32,30 +32,40 @@ def spoils_dump(statement: Statement, names: ObjectNames, finished: Container[Ta
 
 
 def _spoils(parser: ChangeParser, names: ObjectNames, finished: Container[TableName]) -> bool:
-    def is_dumped(kind: str, name: TableName) -> bool:
-        is_unknown = not name.database or "\N{REPLACEMENT CHARACTER}" in str(name)
-        return is_unknown or names.may_have(kind, name.database or "", name.table or "")
+    """Decide for one reading of a statement's text. Raises NotUnderstoodError."""
+    tables = [change.table for change in parser.changes() if _is_dumped(names, "table", change.table)]
+    if parser.verb in _REBUILD:  # the definition stays, but the snapshot can no longer read the rows
+        return any(table not in finished for table in tables)
+    if parser.verb not in DEFINING or parser.temporary or parser.kind in _NOT_DEFINITIONS:
+        return False
+    return _changes_definition(parser, names, names_dumped_table=bool(tables))
 
-    tables = [change.table for change in parser.changes() if is_dumped("table", change.table)]
+
+def _changes_definition(parser: ChangeParser, names: ObjectNames, *, names_dumped_table: bool) -> bool:
+    """Return whether a statement such as CREATE, ALTER or DROP may change an object that the dump has."""
     verb = parser.verb
     kind = parser.kind
-    if verb in _REBUILD:
-        return any(table not in finished for table in tables)
-    if verb not in DEFINING or parser.temporary or kind in _NOT_DEFINITIONS:
-        return False
     only_adds = verb == "CREATE" and parser.if_exists  # IF NOT EXISTS
     if kind in TABLES:
-        return bool(tables) and not only_adds
+        return names_dumped_table and not only_adds
     if kind in ("DATABASE", "SCHEMA"):
-        return is_dumped("database", parser.subject) and not only_adds
+        return _is_dumped(names, "database", parser.subject) and not only_adds
     if kind == "INDEX":
-        return bool(tables)
+        return names_dumped_table
     if kind == "TRIGGER":
+        if names_dumped_table:
+            return True
         # Without its own database, a new trigger is in that of its table.
-        return bool(tables) or (is_dumped(kind, parser.subject) and (verb != "CREATE" or parser.replaces))
+        return _is_dumped(names, kind, parser.subject) and (verb != "CREATE" or parser.replaces)
     if kind in _PROGRAMS:
-        return is_dumped(kind, parser.name()) and not only_adds
-    return True
+        return _is_dumped(names, kind, parser.name()) and not only_adds
+    return True  # a kind of object that is not known here
+
+
+def _is_dumped(names: ObjectNames, kind: str, name: TableName) -> bool:
+    """Return whether the dump may have an object. It may, if the name is incomplete or could not be decoded."""
+    is_unknown = not name.database or "\N{REPLACEMENT CHARACTER}" in str(name)
+    return is_unknown or names.may_have(kind, name.database or "", name.table or "")
 
 
 def abridge(statement: str) -> str:

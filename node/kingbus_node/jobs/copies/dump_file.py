@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import gzip
+import io
 import re
 import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.zstd import zstd
 
 _CHUNK: Final = 4 << 20  # also how much of each end is searched: the GTIDs are near one of them
@@ -34,6 +37,8 @@ _HEADER: Final = 2048  # bytes
 _ROUTINES: Final = b"\n-- Dumping routines for database "
 _EVENTS: Final = b"\n-- Dumping events for database "
 _SOME_ROWS: Final = b"\n-- WHERE:  "
+_GZIP_MAGIC: Final = b"\x1f\x8b"
+_ZSTD_MAGIC: Final = b"(\xb5/\xfd"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,17 +55,7 @@ class DumpFile:
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
         """Read the whole file, calling `tick` often. Raises OperationError unless it is complete and has its GTIDs."""
-        head = b""
-        tail = b""
-        size = 0
-        seen: set[bytes] = set()
-        for chunk in _read(path):
-            head = head or chunk
-            tail = tail[-_CHUNK:] + chunk
-            size = size + len(chunk)
-            recent = tail[-len(chunk) - 100 :]
-            seen.update(mark for mark in {_USES_MYSQL, _ROUTINES, _EVENTS} - seen if mark in recent)
-            tick()
+        head, tail, size, seen = _scan(path, tick)
         if not _END.search(tail[-200:]):
             raise _refusal(path, "is cut short, or is not an SQL dump: it lacks a dump's last line. Use another backup")
         found = _POSITIONS[flavor].search(head) or _POSITIONS[flavor].search(tail)
@@ -68,18 +63,22 @@ class DumpFile:
             raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
         if _STARTS_REPLICATION.search(tail):
             raise _refusal(path, "starts replication from another server. Remove its START statement")
-        named = _VERSION.search(head) if _USES_MYSQL in seen else None
-        version = tuple(map(int, named.groups())) if named else ()
-        options = {"--routines": _ROUTINES, "--events": _EVENTS} if _TOOL.search(head[:_HEADER]) else {}
-        omitted = tuple(option for option, mark in options.items() if mark not in seen)
         try:
             gtids = executed_from_json(flavor, found[1].decode(errors="replace"))
-            return cls(path, gtids, size, version, _partial(head, has_accounts=_USES_MYSQL in seen), omitted)
         except BinlogError as error:
-            raise _refusal(path, f"has invalid GTIDs: {error}") from error
+            raise OperationError(f"{path} has invalid GTIDs", Reason.BACKUP, cause=error) from error
+        has_accounts = _USES_MYSQL in seen
+        return cls(
+            path,
+            gtids,
+            size,
+            version=_server_version(head) if has_accounts else (),
+            partial=_partial(head, has_accounts=has_accounts),
+            omitted_options=_omitted_options(head, seen),
+        )
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the SQL. It is whole only if this ends without a OperationError."""
+        """Yield the SQL. It is whole only if this ends without an OperationError."""
         size = 0
         for chunk in _read(self.path):
             size += len(chunk)
@@ -88,7 +87,45 @@ class DumpFile:
             raise _refusal(self.path, "changed while it was being loaded. Run the command again")
 
 
+class _Scan(NamedTuple):
+    """The parts of a file that `DumpFile.inspect` looks at."""
+
+    head: bytes
+    tail: bytes
+    size: int
+    seen: set[bytes]  # those of `_USES_MYSQL`, `_ROUTINES` and `_EVENTS` that are anywhere in it
+
+
+def _scan(path: Path, tick: Callable[[], None]) -> _Scan:
+    head = b""
+    tail = b""
+    size = 0
+    seen: set[bytes] = set()
+    for chunk in _read(path):
+        head = head or chunk
+        tail = tail[-_CHUNK:] + chunk
+        size += len(chunk)
+        recent = tail[-len(chunk) - 100 :]  # a line may have begun in the previous chunk
+        seen.update(mark for mark in {_USES_MYSQL, _ROUTINES, _EVENTS} - seen if mark in recent)
+        tick()
+    return _Scan(head, tail, size, seen)
+
+
+def _server_version(head: bytes) -> tuple[int, ...]:
+    found = _VERSION.search(head)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def _omitted_options(head: bytes, seen: set[bytes]) -> tuple[str, ...]:
+    """Return the options whose comments the dump lacks. A dump without any comments does not tell."""
+    if not _TOOL.search(head[:_HEADER]):
+        return ()
+    options = {"--routines": _ROUTINES, "--events": _EVENTS}
+    return tuple(option for option, mark in options.items() if mark not in seen)
+
+
 def _partial(head: bytes, *, has_accounts: bool) -> str:
+    """Return the phrase for `DumpFile.partial`."""
     if database := _DATABASE.search(head[:_HEADER]):
         return f"was taken without --all-databases, beginning with {database[1].decode(errors='replace')}"
     if not has_accounts:
@@ -97,16 +134,21 @@ def _partial(head: bytes, *, has_accounts: bool) -> str:
 
 
 def _read(path: Path) -> Iterator[bytes]:
+    """Yield the file's contents, decompressed if its first bytes are those of gzip or zstd."""
     if not path.is_file():  # a pipe could be read only once
-        raise _refusal(path, "is neither a file nor the id of a backup: see `kingbus backup list`")
+        advice = Message("see ", suggest("backup list"))
+        raise OperationError(f"{path} is neither a file nor the id of a backup", Reason.BACKUP, advice=advice)
     try:
         with path.open("rb") as raw:
-            magic = raw.peek(4)[:4]
-            decompress = gzip.open if magic[:2] == b"\x1f\x8b" else zstd.open if magic == b"(\xb5/\xfd" else None
-            file = raw if decompress is None else decompress(raw, "rb")
+            magic = raw.peek(4)
+            file: io.BufferedIOBase = raw
+            if magic.startswith(_GZIP_MAGIC):
+                file = gzip.open(raw, "rb")  # noqa: SIM115 - closing `raw` is enough
+            elif magic.startswith(_ZSTD_MAGIC):
+                file = zstd.open(raw, "rb")
             yield from iter(lambda: file.read(_CHUNK), b"")
     except (OSError, EOFError, zlib.error, zstd.ZstdError) as error:
-        raise _refusal(path, f"cannot be read to its end: {error}") from error
+        raise OperationError(f"{path} cannot be read to its end", Reason.BACKUP, cause=error) from error
 
 
 def _refusal(path: Path, problem: str) -> OperationError:

@@ -25,7 +25,8 @@ def split_table(session: DumpSession, table: Table, row_length: str, size: int) 
     `row_length` is the SQL for a row's bytes. A `size` of 0 means no limit. Raises ServerError.
     """
     definition = table.definition
-    key = ChunkKey.of(definition) if size and definition.engine == "innodb" and not definition.is_versioned else None
+    may_split = size and definition.engine == "innodb" and not definition.is_versioned
+    key = ChunkKey.of(definition) if may_split else None
     if key is None or key.index != "PRIMARY":
         yield ""
         return
@@ -35,6 +36,12 @@ def split_table(session: DumpSession, table: Table, row_length: str, size: int) 
 
 
 def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, size: int) -> Iterator[Bound]:
+    """Yield the last key of each range, except for the table's last range.
+
+    A sample of rows tells how many of them make `size` bytes, and is renewed every few ranges. Each bound is found by
+    skipping that many rows in the index, unless the key is a number with few gaps: then it is calculated.
+    """
+
     def select(values: str, after: Bound | None, skipped: int = 0) -> list[tuple[str, ...]]:
         found = session.texts(
             f"SELECT {values} FROM {table.full_name} FORCE INDEX (PRIMARY) WHERE {key.condition(KeyRange(after))} "
@@ -58,7 +65,9 @@ def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, 
                 if last is None or last == after:
                     return
                 if after and is_number and int(after[0]) < int(last[0]) < _FAR_FROM_OVERFLOW:
-                    step = span if (span := int(last[0]) - int(after[0])) <= 2 * rows else 0
+                    span = int(last[0]) - int(after[0])
+                    has_few_gaps = span <= 2 * rows
+                    step = span if has_few_gaps else 0
                 after = last
             yield after
 

@@ -54,13 +54,18 @@ def read_data_position(server: Queries) -> ExecutedSet:
 
 
 class TableState(NamedTuple):
+    """The facts about a table that show whether it has changed outside a snapshot."""
+
     engine: str | None
     created: str | None
     contents: object = None  # changes with the rows, if no snapshot holds them still
 
 
 def read_table_states(server: Queries, among: ObjectNames | None = None) -> dict[TableName, TableState]:
-    """Raises ServerError."""
+    """Return the state of each table, or only of those `among` some names. Raises ServerError.
+
+    This runs CHECKSUM TABLE on the tables that no snapshot holds still, such as those of MyISAM.
+    """
     server.query("/*!80003 SET SESSION information_schema_stats_expiry = 0 */ /*M! DO 0 */")
     tables = server.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE, CREATE_TIME, IF(ENGINE = 'MyISAM', UPDATE_TIME, NULL), TABLE_TYPE "

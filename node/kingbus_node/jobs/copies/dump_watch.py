@@ -45,7 +45,10 @@ _BINLOG_WAIT: Final = 3.0  # seconds. MySQL shows the end of its binlog before i
 
 
 class DumpWatch:
-    """Create it before the snapshot. Methods raise ServerError."""
+    """Finds the changes that spoil a running dump. Create it before the snapshot. Methods raise ServerError.
+
+    `binlog_obstacle` is the reason why the server's binlog cannot be read, or ''.
+    """
 
     def __init__(self, server: Queries, binlog_obstacle: str) -> None:
         self._binlog_obstacle = binlog_obstacle
@@ -53,7 +56,8 @@ class DumpWatch:
         self.finished: AbstractSet[TableName] = frozenset()
         """The tables whose rows had all been read before any statement that is still to be checked."""
         began = time.monotonic()
-        self._counts = self._last_counts = _read_counts(server)
+        self._counts = _read_counts(server)  # of each kind of DDL, before the snapshot
+        self._last_counts = self._counts  # the same when the binlog was last read
         self._has_seen_ddl = bool(read_ddl_sessions(server))  # it is counted when it starts, and logged when it ends
         self._binlog_due = began
         self._tables = read_table_states(server)
@@ -93,6 +97,7 @@ class DumpWatch:
         return None
 
     def _find_in_tables(self, server: Queries) -> str | None:
+        """Describe an object of the dump that has been created, dropped, altered, or written to outside InnoDB."""
         began = time.monotonic()
         names = read_object_names(server)
         tables = read_table_states(server, self.names)
@@ -108,31 +113,37 @@ class DumpWatch:
         return None
 
     def _rest_after(self, began: float) -> None:
+        """Put off the next reading of the tables, so that these readings take only a small share of the time."""
         self._tables_due = began + (time.monotonic() - began) * _REST
 
     def _find_in_binlog(
         self, connect: Callable[[], ServerConnection], finished: AbstractSet[TableName], *, is_last: bool
     ) -> str | None:
+        """Describe a statement that was logged since the last check, and that spoils the dump.
+
+        If the binlog turns out to be unreadable, stop using it, so that the counts of DDL decide from then on.
+        """
         if self._position is None:
             return None
         problem = "it cannot be read"
         for _ in polling(_BINLOG_WAIT, 0.1):
             try:
                 with contextlib.closing(connect()) as connection:
-                    end, counts = read_binlog_end(connection), _read_counts(connection)
+                    end = read_binlog_end(connection)
+                    counts = _read_counts(connection)
                     self._has_seen_ddl |= counts != self._counts
                     if self._has_seen_ddl and end != self._position:
-                        if not is_last and counts == self._last_counts and time.monotonic() < self._binlog_due:
+                        if not is_last and self._can_put_off_binlog(counts):
                             return None
-                        self._last_counts, self._binlog_due = counts, time.monotonic() + _REREAD
-                        for statement in read_logged_statements(connection, self._position, end):
-                            if spoils_dump(statement, self.names, self.finished):
-                                return f"this statement was run: {abridge(statement.text)}"
+                        self._last_counts = counts
+                        self._binlog_due = time.monotonic() + _REREAD
+                        if change := self._find_statement(connection, self._position, end):
+                            return change
             except (ServerError, BinlogError) as error:
                 problem = str(error) or problem
                 if not isinstance(error, Disconnected):
                     break
-                if not is_last:
+                if not is_last:  # a later check reads the same part again
                     return None
             else:
                 self._position = end
@@ -142,14 +153,26 @@ class DumpWatch:
         self._binlog_obstacle = problem
         return None
 
+    def _can_put_off_binlog(self, counts: Mapping[str, str | None]) -> bool:
+        """Return whether the binlog was read a short while ago, and no DDL has started since."""
+        return counts == self._last_counts and time.monotonic() < self._binlog_due
+
+    def _find_statement(self, connection: ServerConnection, start: FilePosition, end: FilePosition) -> str | None:
+        for statement in read_logged_statements(connection, start, end):
+            if spoils_dump(statement, self.names, self.finished):
+                return f"this statement was run: {abridge(statement.text)}"
+        return None
+
 
 def find_binlog_obstacle(server: Queries, grants: Grants) -> str:
     """Return why the account cannot read all of the server's changes in its binlog, or ''. Raises ServerError."""
     if missing := grants.missing(("REPLICATION SLAVE", server.dialect.binlog_monitor_privilege)):
         return f"the account lacks {', '.join(missing)}"
     status = read_binlog_status(server)
-    if status is None or status.filters:
-        return "it is off" if status is None else "it has filters"
+    if status is None:
+        return "it is off"
+    if status.filters:
+        return "it has filters"
     settings = read_variables(server, ("log_replica_updates", "wsrep_on"))
     if settings.get("log_replica_updates") != "ON" and (settings.get("wsrep_on") == "ON" or read_channels(server)):
         return f"{settings.own_name('log_replica_updates')} is off"

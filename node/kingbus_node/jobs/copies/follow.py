@@ -16,11 +16,12 @@ from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.2
 _FIRST_POLL: Final = 0.02  # a short replay must not last a whole interval
-_STALL_TIMEOUT: Final = 120.0
+_STALL_TIMEOUT: Final = 120.0  # seconds
 _ROTATE_SIZE: Final = HEADER_LENGTH + 8 + CHECKSUM_LENGTH  # without the name of the next file
 _ADVICE: Final = {
     1032: (  # ER_KEY_NOT_FOUND
@@ -49,48 +50,54 @@ def position_goal(state: LogState) -> FilePosition:
 
 
 class Follower(ABC):
-    """The wait for one channel. Subclasses know the other end of it."""
+    """Waits for one replication channel. Subclasses know its other end: the cluster, or a restore's own server."""
 
     def __init__(self, session: DbaSession, channel: ReplicaChannel) -> None:
         self._session = session
         self._channel = channel
 
     def wait(self, goal: Position, *, receiver_ends: bool = False, connected: bool = False) -> None:
-        """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
-        that. With `connected`, also wait until the channel is working. Raises OperationError and ServerError.
+        """Wait until the server has applied `goal`. Raises OperationError and ServerError.
+
+        :param receiver_ends: the receiver thread stops by itself once it has `goal`, which is then no failure
+        :param connected: also wait until the channel is connected and working
         """
-        changed = time.monotonic()
-        seen = None
-        for _ in polling(math.inf, lambda waited: min(_FIRST_POLL + waited / 2, _POLL_INTERVAL), self._session.tick):
+        last_change = time.monotonic()
+        last_seen = None
+        for _ in polling(math.inf, _poll_interval, self._session.tick):
             status, position = self._observe(goal)
-            if has_reached(position, goal) and (not connected or (status is not None and status.is_working)):
+            is_working = status is not None and status.is_working
+            if has_reached(position, goal) and (is_working or not connected):
                 return
-            if status is None or not status.applying:
+            if status is None or _has_stopped(status, receiver_ends=receiver_ends):
                 raise self._failure(status, position)
-            if not status.receiving and (not receiver_ends or status.receiver_error[0]):
-                raise self._failure(status, position)
-            if (status.received, position) != seen or self._is_sender_waiting():
-                changed = time.monotonic()
-                seen = (status.received, position)
-            idle = time.monotonic() - changed
-            if status.receiving and not status.connected:
-                self._check_connecting(status, idle)
-            if idle > _STALL_TIMEOUT and (
-                (status.receiving and not status.connected) or status.received == status.applied
-            ):
-                cause = self._sender_error() or status.receiver_error[1] or "it is behind, but receives nothing"
-                raise OperationError(
-                    f"replication on {self._session.address} has stood still for {idle:.0f} s: {cause}",
-                    Reason.REPLICATION,
-                )
+            if (status.received, position) != last_seen or self._is_sender_waiting():
+                last_change = time.monotonic()
+                last_seen = (status.received, position)
+            self._check_standstill(status, idle=time.monotonic() - last_change)
             self._report(status, position)
+
+    def _check_standstill(self, status: ChannelStatus, idle: float) -> None:
+        """Raise OperationError if a channel that has made no progress for `idle` seconds is not going to make any."""
+        is_connecting = status.receiving and not status.connected
+        if is_connecting:
+            self._check_connecting(status, idle)
+        has_nothing_to_apply = status.received == status.applied  # otherwise it may be in one long transaction
+        if idle > _STALL_TIMEOUT and (is_connecting or has_nothing_to_apply):
+            raise OperationError(
+                f"replication on {self._session.address} has stood still for {idle:.0f} s",
+                Reason.REPLICATION,
+                cause=self._sender_error() or status.receiver_error[1] or "it is behind, but receives nothing",
+            )
 
     def _observe(self, goal: Position) -> tuple[ChannelStatus | None, Position]:
         """Return the channel's status, and the server's position in the form of `goal`."""
         status = self._channel.status()  # before the GTIDs: it may stop at `goal`
-        if isinstance(goal, FilePosition):
-            return status, FilePosition("", 0) if status is None else FilePosition(*status.applied)
-        return status, read_position(self._session)
+        if not isinstance(goal, FilePosition):
+            return status, read_position(self._session)
+        if status is None:
+            return None, FilePosition("", 0)
+        return status, FilePosition(*status.applied)
 
     @abstractmethod
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
@@ -104,24 +111,38 @@ class Follower(ABC):
         """Return whether a standstill has a known cause, with a time limit of its own."""
         return False
 
-    def _sender_error(self) -> str:
+    def _sender_error(self) -> Text:
+        """Return the error that the channel's other end has had, if it is known."""
         return ""
 
-    def _advice(self, code: int) -> str | None:
+    def _advice(self, code: int) -> Text | None:
+        """Return what the user can do about a replication error with this number."""
         return _ADVICE.get(code)
 
     def _failure(self, status: ChannelStatus | None, position: Position) -> OperationError:
-        code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
-        if status is not None and code == status.applier_error[0]:
-            error = self._channel.worker_error() or error
-        parts = (
-            f"replication on {self._session.address} stopped at {str(position) or 'the start'}: "
-            + (f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"),
-            self._sender_error(),
-            self._advice(code),
-        )
-        return OperationError(". ".join(filter(None, parts)), Reason.REPLICATION)
+        """Return the error for a channel that has stopped. The applier's error counts before the receiver's."""
+        code = 0
+        error = ""
+        if status is not None:
+            code, error = status.applier_error
+            if not code and status.receiver_error[0]:
+                code, error = status.receiver_error
+            else:
+                error = self._channel.worker_error() or error
+        cause = f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"
+        stopped = f"replication on {self._session.address} stopped at {str(position) or 'the start'}: {cause}"
+        sentences = filter(None, (stopped, self._sender_error(), self._advice(code)))
+        return OperationError(Message.join(". ", sentences), Reason.REPLICATION)
 
 
-def _is_error(error: tuple[int, str]) -> bool:
-    return bool(error[0])
+def _poll_interval(waited: float) -> float:
+    return min(_FIRST_POLL + waited / 2, _POLL_INTERVAL)
+
+
+def _has_stopped(status: ChannelStatus, *, receiver_ends: bool) -> bool:
+    """Return whether one of the channel's two threads has stopped although it should be running."""
+    if not status.applying:
+        return True
+    if status.receiving:
+        return False
+    return not receiver_ends or bool(status.receiver_error[0])

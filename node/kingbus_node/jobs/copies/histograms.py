@@ -27,14 +27,16 @@ class Histograms:
 
     def __init__(self) -> None:
         self._statements: list[str] = []
-        self._database = self._rest = b""
+        self._database = b""  # of the dump's last USE
+        self._rest = b""  # the end of the previous bytes, in which a line may have begun
 
     def read(self, sql: bytes) -> None:
         """Note the histograms in a dump's next bytes. Whole INSERTs may be left out."""
         text = self._rest + sql
         end = 0
         for line in _LINE.finditer(text):
-            self._database, end = line["database"] or self._database, line.end()
+            end = line.end()
+            self._database = line["database"] or self._database
             if line["table"] and self._database:
                 statement = b"ANALYZE LOCAL TABLE %b.%b %b" % (self._database, line["table"], line["clause"])
                 self._statements.append(statement.decode(errors="surrogateescape"))

@@ -70,10 +70,11 @@ def check_history(read_log: ReadLog, state: LogState, login: Login, address: Add
         raise _other_history(address, f"has only transactions of servers that never wrote to this log, as {known[0]}")
     for outlines in _samples(login, address, gtids, log):
         sample = {outline.gtid: outline for outline in outlines if log.has(outline.gtid)}
-        if not keeps_times:
+        if not keeps_times:  # with secure_timestamp = YES, a replica logs its own times, not the source's
             for outline in sample.values():
                 outline.times.clear()
-        if _compare(address, dict(list(sample.items())[-_SAMPLE:]), read_log):
+        newest = dict(list(sample.items())[-_SAMPLE:])
+        if _matches_log(address, newest, read_log):
             return History.PROVEN
     return History.UNPROVEN
 
@@ -128,7 +129,7 @@ def _may_have_common(before: ExecutedSet, logged: MariadbState, log: MariadbStat
     return not all(map(MariadbState.expect(before).has, _last_common(logged, log)))
 
 
-def _compare(address: Address, sample: dict[MariadbGtid, Outline], read_log: ReadLog) -> bool:
+def _matches_log(address: Address, sample: dict[MariadbGtid, Outline], read_log: ReadLog) -> bool:
     """Return whether a transaction of the sample is as in the log. Raises OperationError for one that is not."""
     is_proven = False
     while sample:
@@ -136,7 +137,7 @@ def _compare(address: Address, sample: dict[MariadbGtid, Outline], read_log: Rea
         with closing(read_log(first)) as events:
             for ours in islice(read_outlines(events), _MAX_OTHERS):
                 theirs = sample.pop(ours.gtid, None)
-                agrees = None if theirs is None else ours.agrees_with(theirs)
+                agrees = None if theirs is None else ours.agrees_with(theirs)  # None if the two cannot be compared
                 if agrees is False:
                     raise _other_history(address, f"has another transaction than the log under the GTID {ours.gtid}")
                 is_proven = is_proven or bool(agrees)

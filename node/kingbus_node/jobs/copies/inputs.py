@@ -34,13 +34,15 @@ def find_account(files: ClusterFiles, user: str | None, password_file: Path | No
 
 
 def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:
+    """Return the account whose password is in a file. Raises OperationError."""
     try:
         return ReplicationAccount(user, text_files.read_password(password_file).decode(), ca)
     except (OSError, UnicodeError) as error:
-        raise OperationError(f"--password-file {password_file}: expected a text file: {error}") from error
+        raise OperationError(f"--password-file {password_file}: expected a text file", cause=error) from error
 
 
 def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
+    """Open the archive that the options name, or else the cluster's own. Raises OperationError and StoreError."""
     free_large_buffers()  # several threads download the parts of a backup
     stored = cluster.state.metadata.archive
     settings = _archive_settings(context, cluster, options)
@@ -48,14 +50,17 @@ def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions
 
 
 def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveSettings:
+    """Return the archive's settings: from --config, or else from the cluster's files, or else from the nodes."""
     if options.config is not None:
         return load_archive_config(options.config).archive
     url = context.client.archive().url
     own = context.cluster.archive_config()
     is_directory = url is not None and url.startswith("file://")
-    # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
-    if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):
-        return own.archive
+    if own is not None and own.archive.url is not None:
+        # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
+        prefers_nodes_directory = is_directory and own.archive.url != url
+        if not prefers_nodes_directory:
+            return own.archive
     instead = f"copy a running server, as with --from {shell_words(cluster.source)}"
     if url is None:
         raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)

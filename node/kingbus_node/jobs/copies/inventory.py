@@ -46,10 +46,16 @@ class Inventory:
         databases = list_databases(session)
         if self.objects is not None:
             return sorted(_list_objects(session, databases).difference(self.objects))
-        fold = str if read_variable(session, "lower_case_table_names") == "0" else str.lower
+        # Only the databases are recorded, so anything inside them counts as Kingbus's own, unless it is known not to.
+        ignores_case = read_variable(session, "lower_case_table_names") != "0"
+
+        def fold(name: str) -> str:
+            return name.lower() if ignores_case else name
+
         own = set(map(fold, self.databases))
+        other_databases = [name for name in databases if fold(name) not in own]
         known = _list_objects(session, {str(name.database) for name in self.foreign}).intersection(self.foreign)
-        return sorted(known | _list_objects(session, (name for name in databases if fold(name) not in own)))
+        return sorted(known | _list_objects(session, other_databases))
 
 
 def record_databases(session: DbaSession, foreign: Sequence[TableName] = ()) -> None:
@@ -98,6 +104,7 @@ def _save(session: DbaSession, inventory: Inventory | None) -> None:
 
 
 def _list_objects(session: DbaSession, databases: Iterable[str]) -> set[TableName]:
+    """Return the tables, views, routines and events in some databases."""
     names = ", ".join(quote(name) for name in databases if name != UNDO_SCHEMA)
     if not names:
         return set()

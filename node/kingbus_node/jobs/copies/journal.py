@@ -24,6 +24,8 @@ from kingbus_node.dbserver.markers import (
     has_placeholder,
     read_marks,
 )
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import Suggestion, suggest
 from kingbus_node.util.typed_json import encode
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
@@ -61,6 +63,19 @@ class Command(StrEnum):
     REWIND = "source rejoin --rewind"
     REBUILD = "source rejoin --rebuild"
 
+    @property
+    def suggestion(self) -> Suggestion:
+        """The command as a message names it, which is without its arguments."""
+        match self:
+            case Command.RESTORE:
+                return suggest("restore", "--into")
+            case Command.ADD:
+                return suggest("replicas add")
+            case Command.REWIND:
+                return suggest("source rejoin", "--rewind")
+            case Command.REBUILD:
+                return suggest("source rejoin", "--rebuild")
+
 
 @dataclass(slots=True, kw_only=True)
 class CommandRecord:
@@ -73,10 +88,9 @@ class CommandRecord:
     @classmethod
     def read(cls, session: DbaSession, command: Command) -> Self | None:
         """Return the server's record, if it has one. Raises ServerError, and OperationError for another command's."""
-        if (other := unfinished_command(session)) not in (None, command):
-            raise OperationError(
-                f"`kingbus {other}` has not finished on {session.address}. Run that command again", Reason.UNFINISHED
-            )
+        other = unfinished_command(session)
+        if other is not None and other != command:
+            raise unfinished_error(other, session.address, advice="Run that command again")
         values = _read(session)
         if values is None:
             return None
@@ -92,11 +106,13 @@ class CommandRecord:
 
 def create(session: DbaSession) -> tuple[str, ...]:
     """Return the statements after which a record can be saved. Raises ServerError."""
-    return (DROP, *CREATE) if has_placeholder(session) else CREATE
+    if has_placeholder(session):  # its collation tells the nodes that no command is at work
+        return (DROP, *CREATE)
+    return CREATE
 
 
 def delete(session: DbaSession) -> tuple[str, ...]:
-    """Return the statements that delete the journal. Raises ServerError."""
+    """Return the statements that delete the journal, and leave a marked server its placeholder. Raises ServerError."""
     return (DROP, *CREATE_PLACEHOLDER) if read_marks(session) else (DROP,)
 
 
@@ -120,6 +136,12 @@ def unfinished_command(session: DbaSession) -> Command | None:
     return restart_mark(session) if values is None else Command(values["command"])
 
 
+def unfinished_error(command: Command, server: object, *, advice: str) -> OperationError:
+    """Return the error for a server on which `command` has not finished."""
+    summary = Message(command.suggestion, f" has not finished on {server}")
+    return OperationError(summary, Reason.UNFINISHED, advice=advice)
+
+
 def mark_restart(command: Command, note: str = "") -> tuple[str, ...]:
     """Return the statements that make a MySQL server restart without replicating, and remember the command and its
     `note`. A clone deletes the journal, and keeps only the persisted settings.
@@ -140,12 +162,17 @@ def replaced_by_mark(session: DbaSession) -> dict[str, str]:
 
 def unmark_restart(own: Mapping[str, str], names: Sequence[str] = RESTART_SETTINGS) -> list[str]:
     """Return the statements that undo `mark_restart`. The variables keep their running values until the next restart.
-    `names`: all that were persisted for the restart, with the mark last.
+
+    :param own: the server's own persisted values, from `replaced_by_mark`
+    :param names: all variables that were persisted for the restart, with the mark last
     """
-    return [
-        f"SET PERSIST_ONLY {name} = {quote(own[name])}" if name in own else f"RESET PERSIST IF EXISTS {name}"
-        for name in names
-    ]
+    statements = []
+    for name in names:
+        if name in own:
+            statements.append(f"SET PERSIST_ONLY {name} = {quote(own[name])}")
+        else:
+            statements.append(f"RESET PERSIST IF EXISTS {name}")
+    return statements
 
 
 def restart_mark(session: DbaSession) -> Command | None:
@@ -157,20 +184,27 @@ def restart_mark(session: DbaSession) -> Command | None:
 def restart_note(session: DbaSession) -> str:
     """Return the note that `mark_restart` has recorded, or ''. Raises ServerError."""
     command = restart_mark(session)
-    return read_persisted(session)[RESTART_MARK].removeprefix(f"kingbus {command}").strip() if command else ""
+    if command is None:
+        return ""
+    return read_persisted(session)[RESTART_MARK].removeprefix(f"kingbus {command}").strip()
 
 
 def _read_row(session: DbaSession, number: int) -> str:
-    return session.value(f"SELECT json FROM {_TABLE} WHERE id = {number}") if has_table(session, _TABLE) else ""
+    """Return the JSON text of one row, or '' if the server lacks that row or the whole journal."""
+    if not has_table(session, _TABLE):
+        return ""
+    return session.value(f"SELECT json FROM {_TABLE} WHERE id = {number}")
 
 
 def _read(session: DbaSession) -> dict[str, Any] | None:
+    """Return the fields of the command's record, or None if no command is unfinished."""
     text = _read_row(session, 1)
     if not text or text == _PLACEHOLDER:
         return None
     try:
         values = dict(json.loads(text))
-        return values | {"command": Command(values.get("command", Command.RESTORE))}
+        command = Command(values.get("command", Command.RESTORE))  # a record that names none is a restore's
+        return values | {"command": command}
     except (ValueError, TypeError) as error:
         raise _unreadable(session) from error
 

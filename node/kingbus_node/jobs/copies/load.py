@@ -112,7 +112,11 @@ def load_dump(
 
 
 def _preamble(session: DbaSession, lock: str, taken: float | None) -> str:
-    # A client that connects only after its command was killed must not run what is left in its pipe.
+    """Return the statement with which a connection of the load takes its `lock`, and leaves the binlog alone.
+
+    A client that connects only after its command was killed must not run what is left in its pipe. So the statement
+    fails, on an invalid sql_mode, unless `session` still holds the server's lock.
+    """
     is_wanted = f"GET_LOCK('{lock}', 0) AND IS_USED_LOCK('{PROVISION_LOCK}') = {session.id}"
     return (
         f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, "
@@ -145,5 +149,12 @@ def _end_holders(session: DbaSession, locks: Sequence[str], tick: Callable[[], N
 
 def _without_gtids(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Blank out the statement that sets the GTIDs at a dump's start, with which half a dump would look whole."""
+
+    def blank_out(found: re.Match[bytes]) -> bytes:
+        return re.sub(rb".", b" ", found[0])  # keeps the offsets and the line numbers
+
     for number, chunk in enumerate(chunks):
-        yield chunk if number else _SETS_GTIDS.sub(lambda found: re.sub(rb".", b" ", found[0]), chunk, count=1)
+        if number == 0:
+            yield _SETS_GTIDS.sub(blank_out, chunk, count=1)
+        else:
+            yield chunk

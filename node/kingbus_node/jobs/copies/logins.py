@@ -13,6 +13,7 @@ from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Refused
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 
 
 def read_logins(context: JobContext, options: FillOptions) -> list[Login]:
@@ -28,7 +29,10 @@ def source_login(session: DbaSession, options: FillOptions) -> Login:
 
 
 def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:
-    """Use the first login that the server accepts. `option` names the file with the source's login."""
+    """Log in with the first of the `logins` that the server accepts. Raises OperationError and ServerError.
+
+    `option` is the command's option for the file with the source's login, which the error mentions.
+    """
     refusals = []
     for login in logins:
         try:
@@ -37,8 +41,8 @@ def log_in(logins: Sequence[Login], server: Address, observer: Observer, option:
             if error.code not in UNKNOWN_LOGIN:
                 raise
             refusals.append(error)
-    raise OperationError(
-        f"{refusals[0]}. If an earlier run has already loaded a copy there, the server has the source's accounts: give "
-        f"{option} the login of one of its administrators",
-        Reason.PRIVILEGES,
-    ) from refusals[0]
+    advice = (
+        "If an earlier run has already loaded a copy there, the server has the source's accounts: give "
+        f"{option} the login of one of its administrators"
+    )
+    raise OperationError(Message(refusals[0]), Reason.PRIVILEGES, advice=advice) from refusals[0]

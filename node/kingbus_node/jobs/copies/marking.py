@@ -20,6 +20,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies import journal
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
 
 _NAME: Final = "VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 _ROWS_PER_STATEMENT: Final = 500
@@ -54,7 +55,8 @@ def remove_marks(session: DbaSession, *marks: Mark) -> None:
     """Remove those of the `marks` that the server has, even if it is read-only. Without any, nothing is written."""
     present = read_marks(session)
     statements = [f"DROP DATABASE IF EXISTS {mark}" for mark in present if mark in marks]
-    if len(statements) == len(present) and has_placeholder(session):
+    removes_all = len(statements) == len(present)
+    if removes_all and has_placeholder(session):  # the placeholder is there only for the sake of the marks
         statements.append(journal.DROP)
     if statements:
         run_while_read_only(session, *statements)
@@ -73,8 +75,10 @@ def refuse_if_marked(server: Queries, address: Address) -> None:
         raise OperationError(text, Reason.IN_USE)
     if marks := read_marks(server):
         removal = "; ".join(["SET sql_log_bin = 0", *(f"DROP DATABASE {mark}" for mark in marks), journal.DROP])
-        raise OperationError(
-            f"{address} {describe_mark(server, marks[0])}, so it must not be copied. Use another server. "
-            f"{marks[0].remedy(address)}. If it has become the source itself, run there: {removal};",
-            Reason.DIFFERS,
+        summary = f"{address} {describe_mark(server, marks[0])}, so it must not be copied"
+        advice = Message(
+            "Use another server. ",
+            marks[0].remedy(address),
+            f". If it has become the source itself, run there: {removal};",
         )
+        raise OperationError(summary, Reason.DIFFERS, advice=advice)

@@ -116,7 +116,8 @@ def _attributes(row: _Row) -> Mapping[str, object]:
     return dict(json.loads(row["Priv"] or "{}")) if "Priv" in row else row
 
 
-def _login(row: _Row) -> tuple[object, ...]:
+def _credentials(row: _Row) -> tuple[object, ...]:
+    """Return an account's authentication plugin, its password hash, and MariaDB's further ways to log in."""
     attributes = _attributes(row)
     secret = attributes.get("authentication_string") or attributes.get("Password")
     return attributes.get("plugin") or "", secret, attributes.get("auth_or")
@@ -124,18 +125,20 @@ def _login(row: _Row) -> tuple[object, ...]:
 
 def _authenticates(row: _Row) -> bool:
     """Return whether an account can log in, and not without any proof. The server's built-in ones are locked."""
-    plugin, secret, _ = _login(row)
+    plugin, secret, _ = _credentials(row)
     is_locked = _attributes(row).get("account_locked") in ("Y", True)
     return not is_locked and (bool(secret) or plugin not in _PASSWORD_PLUGINS)
 
 
 def _has_same_login(server: Queries, account: OwnAccount) -> bool:
+    """Return whether the server has the account with the same plugin and password."""
     table = _account_table(server)
     copied = _read_rows(server, table, account.user, account.host)
-    return list(map(_login, copied)) == list(map(_login, account.rows.get(table, ())))
+    return list(map(_credentials, copied)) == list(map(_credentials, account.rows.get(table, ())))
 
 
 def _is_in_tables(server: Queries, account: OwnAccount) -> bool:
+    """Return whether the server's grant tables have exactly the account's rows, and so also its privileges."""
     return all(
         has_table(server, f"mysql.{table}")
         and list(_read_rows(server, table, account.user, account.host)) == list(rows)
@@ -144,6 +147,7 @@ def _is_in_tables(server: Queries, account: OwnAccount) -> bool:
 
 
 def _writes(server: Queries, account: OwnAccount) -> Iterator[str]:
+    """Yield the statements that write the account's rows into the server's grant tables."""
     for table, rows in account.rows.items():
         if not rows:
             continue

@@ -36,7 +36,9 @@ class OwnParts:
         has_copy = command is journal.Command.REBUILD
         accounts = read_own_accounts(session, {session.login.user, *users}, has_copy=has_copy)
         login = read_login_account(session)
-        parts = cls([*accounts, login] if keep_login else accounts, read_extensions(session), login)
+        if keep_login:
+            accounts.append(login)
+        parts = cls(accounts, read_extensions(session), login)
         # A dry run must not show the password hashes.
         session.after_changes(lambda: session.run(journal.attach(Attachment.OWN_PARTS, parts)))
         return parts

@@ -4,6 +4,7 @@ attaches it, and never deletes its data. Nothing here changes a server. Function
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kingbus_node.binlog.errors import BinlogError
@@ -13,7 +14,7 @@ from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.sessions import read_application_users
 from kingbus_node.dbserver.markers import replace_command
@@ -25,11 +26,17 @@ from kingbus_node.jobs.copies.history import History
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(slots=True)
 class ReplicaJournal(FillJournal):
-    """Earlier releases refuse a journal with `keeps_data`, and so do not delete that data either."""
+    """The journal of ``replicas add`` and of a rebuild's copy.
+
+    `keeps_data` is set for a physical copy. Earlier releases refuse a journal with that field, and so do not delete
+    the data either.
+    """
 
     keeps_data: bool = field(default=False, metadata={"sparse": True})
 
@@ -41,27 +48,51 @@ def is_being_attached(session: DbaSession) -> bool:
 
 
 def not_empty_error(session: DbaSession, cluster: ClusterView, problem: str) -> OperationError:
+    """Return the refusal of a server that has data. `problem` is a clause that follows "has data, in shop,"."""
     name = session.address
-    advice = f". To make it a candidate and delete that data, run {replace_command(name)}"
-    return OperationError(
-        f"{name} has data, in {', '.join(list_databases(session)[:3])}, {problem}. Otherwise use an empty server, or "
-        f"for a former source, `kingbus source rejoin`{advice if cluster.has_failover else ''}",
-        Reason.NOT_EMPTY,
-    )
+    databases = ", ".join(list_databases(session)[:3])
+    advice = Message("Otherwise use an empty server, or for a former source, ", suggest("source rejoin"))
+    if cluster.has_failover:
+        advice = Message(advice, ". To make it a candidate and delete that data, run ", replace_command(name))
+    return OperationError(f"{name} has data, in {databases}, {problem}", Reason.NOT_EMPTY, advice=advice)
 
 
 def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | None) -> ExecutedSet:
     """Return the GTIDs of the server's data, or refuse the server. `given` is the value of ``--gtid-position``."""
     name = session.address
     channels = read_channels(session)
+    position = _position_in_cluster(session, cluster, given)
+    _refuse_if_running(session, channels)
+    # A copy has a new identity, and its channel has yet to connect. So only the channel's user tells.
+    if cluster.find_filtered(session) or any(one.user in cluster.filtered_users for one in channels):
+        raise OperationError(
+            f"{name} has the data of a filtered replica, so it lacks rows. Copy another server", Reason.FILTERED
+        )
+    check_copyable(session, name, by_position=False)
+    refuse_if_skipped(session, name, cluster.state)
+    history = check_gtids(session, cluster, position)
+    if not all(_may_delete(channel, cluster, history) for channel in channels):
+        refuse_if_in_use(session, session.variables(), (), Use.FENCED)  # which asks the administrator to delete it
+    return position
+
+
+def _position_in_cluster(session: DbaSession, cluster: ClusterView, given: str | None) -> ExecutedSet:
+    """Return the GTIDs of the server's data. Refuse it unless it has a transaction in common with the cluster."""
     position = read_data_position(session) if given is None else _given_position(session, given)
     known = read_gtids(session) if given is None else position  # MariaDB's position may name only an errant GTID
-    if not position or not compare(known, cluster.state).shares_history():
+    if position and compare(known, cluster.state).shares_history():
+        return position
+    if session.dialect.has_separate_position:
+        remedy = "After mariadb-backup, give --gtid-position"
+    else:
         remedy = "After XtraBackup, set gtid_purged to"
-        if session.dialect.has_separate_position:
-            remedy = "After mariadb-backup, give --gtid-position"
-        problem = f"but none of this cluster's transactions. {remedy} the GTIDs in the backup's *_binlog_info file"
-        raise not_empty_error(session, cluster, problem)
+    problem = f"but none of this cluster's transactions. {remedy} the GTIDs in the backup's *_binlog_info file"
+    raise not_empty_error(session, cluster, problem)
+
+
+def _refuse_if_running(session: DbaSession, channels: Sequence[ChannelStatus]) -> None:
+    """Refuse a server that replicates or has applications, and so may be no copy but the original."""
+    name = session.address
     if running := next((one for one in channels if one.receiving or one.applying), None):
         stop = f"STOP {session.dialect.all_channels}"
         raise OperationError(
@@ -72,27 +103,23 @@ def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | 
         raise OperationError(
             f"{name} is in use by {', '.join(users)}. Check the address, or disconnect those clients", Reason.IN_USE
         )
-    # A copy has a new identity, and its channel has yet to connect. So only the channel's user tells.
-    if cluster.find_filtered(session) or any(one.user in cluster.filtered_users for one in channels):
-        raise OperationError(
-            f"{name} has the data of a filtered replica, so it lacks rows. Copy another server", Reason.FILTERED
-        )
-    check_copyable(session, name, by_position=False)
-    refuse_if_skipped(session, name, cluster.state)
-    is_proven = check_gtids(session, cluster, position) is History.PROVEN
-    own = (cluster.source, *cluster.nodes)
-    if any(one.name or one.delay or not (is_proven or one.address in own) for one in channels):
-        refuse_if_in_use(session, session.variables(), (), Use.FENCED)  # only its administrator may delete those
-    return position
+
+
+def _may_delete(channel: ChannelStatus, cluster: ClusterView, history: History) -> bool:
+    """Return whether a stopped channel is that of an ordinary replica of this cluster, and has come with the copy."""
+    if channel.name or channel.delay:  # somebody has set it up for another purpose
+        return False
+    return history is History.PROVEN or channel.address in (cluster.source, *cluster.nodes)
 
 
 def _given_position(session: DbaSession, given: str) -> ExecutedSet:
+    """Parse the value of ``--gtid-position``, and refuse it if the server's own GTIDs contradict it."""
     if not session.dialect.has_separate_position:
         raise OperationError("--gtid-position is for MariaDB. A copy of MySQL has its own GTIDs", Reason.POSITION)
     try:
         position = MariadbState.parse(given)
     except BinlogError as error:
-        raise OperationError(f"--gtid-position: {error}", Reason.POSITION) from error
+        raise OperationError("--gtid-position", Reason.POSITION, cause=error) from error
     # Without binlogs, a copy of a source has only the gtid_slave_pos from that server's time as a replica.
     own = read_data_position(session)
     if not has_reached(position, own) or (read_gtids(session).executed and not has_reached(own, position)):

@@ -91,6 +91,7 @@ def install_without_settings(session: DbaSession, statements: Sequence[str], pre
     if not settings:
         run_while_read_only(session, *statements)
         return
+    # The server does not know a variable until its plugin is loaded: now for the `new` ones, later for the `unknown`.
     new = [name for name in settings if name not in running and name.startswith(tuple(prefixes))]
     unknown = {name: value for name, value in settings.items() if name not in running and name not in new}
     try:
@@ -181,12 +182,14 @@ def _encode(settings: Mapping[str, str]) -> str:
 
 
 def _save_record(settings: Mapping[str, str]) -> str:
+    """Return the statement that saves the record of these settings, or deletes it if there are none."""
     if not settings:
         return f"RESET PERSIST IF EXISTS {RECORD_VARIABLE}"
     return _set("PERSIST_ONLY", RECORD_VARIABLE, _encode(settings))
 
 
 def _read_record(session: DbaSession) -> Settings:
+    """Return the settings that an interrupted installation has set aside. An unreadable record counts as none."""
     text = read_persisted(session).get(RECORD_VARIABLE, "")
     if not text.startswith(RECORD_PREFIX):
         return {}

@@ -53,28 +53,43 @@ def compare_load(
     except (QueryError, Refused) as error:
         if not accept_differences:
             raise OperationError(
-                f"cannot compare {session.address} with {report.origin}: {error}. Run this again, or add "
-                "--accept-differences to go on without a comparison"
+                f"cannot compare {session.address} with {report.origin}",
+                cause=error,
+                advice="Run this again, or add --accept-differences to go on without a comparison",
             ) from error
         leave_unproven(session, report, str(error))
         return
-    report.tables, report.objects = result.tables, result.objects
-    unseen = {hidden[name.kind] for name in expected.objects if name.kind in hidden}
-    report.remarks = [
-        *filter(None, [describe_not_compared(result)]),
-        *(f"The objects that need {name} were not compared: {session.login.user} lacks it." for name in sorted(unseen)),
-    ]
-    if report.differences:  # where routines are rows of a system table, that has brought a refused one all the same
-        unequal = {difference.name for difference in (*result.differences, *result.not_compared)}
-        routines = (name for name in expected.objects if name.kind in _ROUTINES and scope(name) and name not in unequal)
-        equal = tuple(f"{name.label}{NOT_CREATED}" for name in routines)
-        report.differences = [refusal for refusal in report.differences if not refusal.startswith(equal)]
+    report.tables = result.tables
+    report.objects = result.objects
+    report.remarks = []
+    if remark := describe_not_compared(result):
+        report.remarks.append(remark)
+    lacking = {hidden[name.kind] for name in expected.objects if name.kind in hidden}
+    for privilege in sorted(lacking):
+        report.remarks.append(f"The objects that need {privilege} were not compared: {session.login.user} lacks it.")
+    if report.differences:
+        report.differences = _without_equal_routines(report.differences, expected, scope, result)
     conclude(session, report, result.differences, accept_differences=accept_differences)
+
+
+def _without_equal_routines(
+    refusals: Sequence[str], expected: Fingerprints, scope: Scope, result: Comparison
+) -> list[str]:
+    """Return the load's refusals, except those of routines that the comparison has found to be right.
+
+    Where routines are rows of mysql.proc, the dump of that table brings a routine even if its CREATE was refused.
+    The refusals are text, because they may have been read from the journal of an earlier run.
+    """
+    unequal = {difference.name for difference in (*result.differences, *result.not_compared)}
+    routines = (name for name in expected.objects if name.kind in _ROUTINES and scope(name) and name not in unequal)
+    equal = tuple(f"{name.label}{NOT_CREATED}" for name in routines)
+    return [refusal for refusal in refusals if not refusal.startswith(equal)]
 
 
 def _compare(
     session: DbaSession, expected: Fingerprints, scope: Scope, hidden: Iterable[Kind], kept: Iterable[str]
 ) -> Comparison:
+    """Compare the objects in `scope`, except the kinds that are `hidden` from the account, and the `kept` accounts."""
     kinds = set(hidden)
     accounts = set(kept)
 
@@ -146,10 +161,11 @@ def compare_with_donor(
             raise
         leave_unproven(session, report, str(error))
     else:
-        report.tables, report.objects = verdict.tables, verdict.objects
+        report.tables = verdict.tables
+        report.objects = verdict.objects
         if verdict.outcome is Outcome.INCOMPLETE:
             leave_unproven(session, report, str(verdict.uncompared[0]))
         else:
-            report.remarks = verdict.notes
+            report.remarks = list(map(str, verdict.notes))  # they are stored
             conclude(session, report, verdict.differences, accept_differences=accept_differences)
     report.save(session)

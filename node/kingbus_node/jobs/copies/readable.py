@@ -73,7 +73,7 @@ def binlogs_after(survey: ColdSurvey, backup: Backup, last: int) -> Iterator[str
     guess = _entry_before(survey, backup)
     there = survey.catalog.readable(guess)
     if guess > last or (there is not None and is_later(LogState.from_json(there.snapshot))):
-        guess = 1
+        guess = 1  # it was too late, so search the whole archive
     return survey.binlogs(survey.file_start(is_later, guess, last), last)
 
 
@@ -91,12 +91,14 @@ def require_thawed(survey: ColdSurvey, backup_id: str, last: int) -> None:
 def require_thawed_for_replica(survey: ColdSurvey, backup_id: str, client: AdminClient) -> None:
     """Like `require_thawed`, with the binlogs that the nodes no longer have on disk. Also raises AdminError."""
     files = client.binlogs()
-    on_disk = next((file for file in files if not file.archived), None)
-    last = survey.catalog.newest_start()
-    if on_disk is not None:
-        start = FilePosition(on_disk.name, FIRST_POSITION)
-        if on_disk is files[0] or (on_disk.first_time and new_backup_id(on_disk.first_time) < backup_id):
-            last = 0
+    oldest_on_disk = next((file for file in files if not file.archived), None)
+    last = survey.catalog.newest_start()  # the last entry of the archive that the replica needs
+    if oldest_on_disk is not None:
+        start = FilePosition(oldest_on_disk.name, FIRST_POSITION)
+        first_time = oldest_on_disk.first_time
+        is_before_backup = first_time and new_backup_id(first_time) < backup_id  # an id begins with its time
+        if oldest_on_disk is files[0] or is_before_backup:
+            last = 0  # the disks have all that it needs
         elif after := survey.neighbours(lambda state: has_position(state, start), 1, last).after:
             last = after.first
     require_thawed(survey, backup_id, last)

@@ -85,6 +85,7 @@ class FillReport:
         yield from self.remarks
 
     def to_json(self) -> dict[str, object]:
+        """Return the report's fields in a command's JSON output."""
         proof = Proof.NOT_COMPARED if self.proof in (Proof.LOADED, Proof.CLONED) else self.proof
         return {
             "compared": proof.value,
@@ -114,4 +115,5 @@ def summarize(differences: Sequence[str], shown: int = _SHOWN) -> str:
 
 
 def _with_sql(differences: Sequence[str]) -> list[str]:
+    """Return in full, and indented, the differences that quote the SQL which the server has refused."""
     return [f"  {difference}" for difference in differences if "\n" in difference]

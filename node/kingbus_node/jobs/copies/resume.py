@@ -15,7 +15,12 @@ from kingbus_node.jobs.copies.fill import FillJournal, Phase
 
 def set_position(session: DbaSession, record: FillJournal, position: FilePosition | None) -> None:
     """Put the position of a new copy into `record`; None if it goes by GTID. Raises ServerError."""
-    record.position, record.boot = ("", 0) if position is None else (str(position), _boot_time(session))
+    if position is None:
+        record.position = ""
+        record.boot = 0
+    else:
+        record.boot = _boot_time(session)
+        record.position = str(position)
 
 
 def resume_position(session: DbaSession, channel: ReplicaChannel, record: FillJournal) -> FilePosition | None:
@@ -29,7 +34,12 @@ def resume_position(session: DbaSession, channel: ReplicaChannel, record: FillJo
         return None
     applied = FilePosition(*status.applied)
     workers = channel.worker_positions()
-    return applied if workers is not None and (status.applying or all(map(applied.reaches, workers))) else None
+    if workers is None:
+        return None
+    if status.applying:  # the workers may be ahead for now, and stopping the channel closes those gaps
+        return applied
+    has_gaps = not all(map(applied.reaches, workers))
+    return None if has_gaps else applied
 
 
 def _boot_time(session: DbaSession) -> int:

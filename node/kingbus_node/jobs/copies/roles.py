@@ -18,10 +18,10 @@ class Use(Flag):
     """The signs that a server is in use."""
 
     SOURCE = auto()  # its binlog is being read
-    REPLICA = auto()
-    GROUP = auto()
-    LISTED = auto()
-    FENCED = auto()
+    REPLICA = auto()  # it has a replication channel, running or stopped
+    GROUP = auto()  # it is a member of a Galera cluster or a replication group
+    LISTED = auto()  # the cluster's configuration names it as the source or a candidate
+    FENCED = auto()  # it keeps applications out, as Kingbus makes a former source or a new candidate do
 
 
 def refuse_if_in_use(
@@ -36,6 +36,7 @@ def refuse_if_in_use(
 
 
 def _uses(session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[tuple[Use, str]]:
+    """Yield each sign of use, with the phrase and the advice that follow the server's address in a refusal."""
     dialect = session.dialect
     if readers := read_binlog_readers(session):
         reader = f"{readers[0].user}@{readers[0].host}"

@@ -30,6 +30,7 @@ def skipped_earlier(server: Queries) -> set[str]:
 
 
 def record_skipped(session: DbaSession, gtids: Collection[str]) -> None:
+    """Add GTIDs to those that restores have left out on this server."""
     if gtids:
         session.run(
             f"CREATE TABLE IF NOT EXISTS {_SKIPPED} (gtid VARCHAR(100) PRIMARY KEY) ENGINE = InnoDB",

@@ -21,6 +21,8 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import ErrorCode
 
 _MAX_OFFSET: Final = 2**32 - 1  # that a dump can ask for
@@ -37,10 +39,12 @@ def refuse_unless_source(address: Address, server: ServerIdentity, state: LogSta
 
 
 def other_history(address: Address) -> OperationError:
+    """Return the error for a server whose binlog is not the one that the cluster has read."""
     return OperationError(
-        f"the binlog of {address} does not continue the cluster's: it was reset or restored, or has purged the file in "
-        "which that ends. See `kingbus status`",
+        f"the binlog of {address} does not continue the cluster's",
         Reason.POSITION,
+        cause="it was reset or restored, or has purged the file in which that ends",
+        advice=Message("See ", suggest("status")),
     )
 
 
@@ -101,6 +105,8 @@ def _first_events(login: Login, address: Address, start: FilePosition, count: in
         if error.code == ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG:
             return []
         raise OperationError(
-            f"cannot read the binlog of {address}: {error}. Without GTIDs, {login.user} needs REPLICATION SLAVE",
+            f"cannot read the binlog of {address}",
             Reason.PRIVILEGES,
+            cause=error,
+            advice=f"Without GTIDs, {login.user} needs REPLICATION SLAVE",
         ) from error

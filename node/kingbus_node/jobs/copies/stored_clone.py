@@ -33,6 +33,7 @@ class DonorFacts:
 
 
 def first_part(offer: Iterable[bytes], profile: DonorProfile, *, encrypted: bool) -> bytes:
+    """Return the first part of a clone backup. `offer` are the payloads of the donor's answer to INIT."""
     about = {"kingbus_clone": _FORMAT, "profile": encode(profile), "encrypted": encrypted}
     return b"".join(map(packet, (json.dumps(about).encode(), *offer)))
 

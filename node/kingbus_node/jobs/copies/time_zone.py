@@ -5,7 +5,7 @@ Rows are logged with their values, but DDL is logged as statements, and those na
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from typing import Final
@@ -53,7 +53,11 @@ def refuse_zone_statements(
 
 
 def lacks_gtid(position: ExecutedSet, gtid: str) -> bool:
-    return not gtid or not parse_single_gtid(position.flavor, gtid)[1](position)
+    """Return whether a server at `position` lacks a transaction. One without a GTID, given as '', counts as lacking."""
+    if not gtid:
+        return True
+    _, is_in = parse_single_gtid(position.flavor, gtid)
+    return not is_in(position)
 
 
 def check_replica_time_zone(
@@ -79,21 +83,37 @@ def check_replica_time_zone(
 def _events_after(
     cluster: ClusterView, position: ExecutedSet, at: FilePosition | None, tick: Callable[[], None]
 ) -> Iterator[bytes | EventBlock]:
-    """Yield the cluster's events from where a copy ends, or from earlier."""
+    """Yield the cluster's events from where a copy ends, or from the oldest binlog if that place is not found."""
     if at is None:
-        firsts = [cluster.binlogs.find(gtid) for _, gtid in cluster.executed.first_beyond(position)]
-        if not firsts:
+        next_starts = [cluster.binlogs.find(gtid) for _, gtid in cluster.executed.first_beyond(position)]
+        if not next_starts:  # the copy has every transaction
             return
-        # MariaDB's numbers can have gaps, so the GTID after the copy's need not exist.
-        if None not in firsts:
-            found = [first for first in firsts if first is not None]
-            at = next(first for first in found if all(other.reaches(first) for other in found))
-    starts = (FilePosition(name, FIRST_POSITION) for name in cluster.binlogs.files(None if at is None else at.file))
-    for start in starts if at is None else chain([at], islice(starts, 1, None)):
+        at = _earliest(next_starts)
+    for start in _file_starts(cluster, at):
         with closing(cluster.binlogs.read(start)) as chunks:
             for chunk in chunks:
                 tick()
                 yield chunk
+
+
+def _earliest(positions: Sequence[FilePosition | None]) -> FilePosition | None:
+    """Return the first of some positions, or None if one is unknown.
+
+    That happens on MariaDB, whose sequence numbers can have gaps, so the GTID after the copy's need not exist.
+    """
+    found = [position for position in positions if position is not None]
+    if len(found) < len(positions):
+        return None
+    return next(first for first in found if all(other.reaches(first) for other in found))
+
+
+def _file_starts(cluster: ClusterView, at: FilePosition | None) -> Iterator[FilePosition]:
+    """Return `at`, and then the start of each later binlog file; for None, the start of every file."""
+    names = cluster.binlogs.files(None if at is None else at.file)
+    starts = (FilePosition(name, FIRST_POSITION) for name in names)
+    if at is None:
+        return starts
+    return chain([at], islice(starts, 1, None))
 
 
 def _describe_zones(session: DbaSession, source: SourceVariables) -> str:

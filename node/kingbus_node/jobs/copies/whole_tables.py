@@ -34,6 +34,7 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
         session.keep_alive()
 
     def start(name: ObjectName) -> Callable[[], None]:
+        """Start to sum up a table's rows, and return the function that waits for that and judges the table."""
         stored = expected.objects[name]
         findings = Findings(expected.dialect, snapshot.dialect)
         try:
@@ -76,6 +77,7 @@ def drop_all_but(session: DbaSession, tables: Collection[ObjectName]) -> None:
 
 
 def _other_objects(session: DbaSession, database: str, kept: Collection[ObjectName]) -> Iterator[tuple[str, str]]:
+    """Yield the kind and name of each trigger and view in a database, and of each table that is not `kept`."""
     triggers = f"SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {quote(database)}"
     for (trigger,) in session.query(triggers):
         yield "TRIGGER", str(trigger)

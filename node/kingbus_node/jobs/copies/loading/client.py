@@ -63,7 +63,8 @@ class ClientProcess:
         self.delimiter = b";"
         self._own_lines = 0  # sent besides the dump's, less those that were skipped
         self._has_answered = False
-        self._printed = self._complaint = b""  # the ends of its output and of its messages
+        self._printed = b""  # the end of its standard output
+        self._complaint = b""  # the last line of its standard error, until it has first answered
         self._errors: list[ClientError] = []
         self._errors_read = 0  # bytes
         self._question_line: int | None = None  # as the client counts
@@ -75,12 +76,15 @@ class ClientProcess:
         self.line += sql.count(b"\n")
 
     def skip_lines(self, count: int) -> None:
+        """Allow for lines of the dump that are not sent, so that errors name the right line."""
         self.line += count
         self._own_lines -= count
 
     def ask(self, expressions: Sequence[str] = (), first: Sequence[bytes] = (), own: bytes = b"") -> list[str]:
-        """Wait until all that was sent has run, and return the values of some expressions. Before that, send `own`,
-        which is SQL with its delimiter, and run the statements `first`, which must succeed.
+        """Wait until all that was sent has run, and return the values of some SQL expressions.
+
+        Before that, send `own`, which is SQL with its delimiter, and run the statements `first`, which must succeed.
+        The answer is found in the client's output by a random mark on each side of it.
         """
         mark = secrets.token_hex(8)
         query = f"SELECT {', '.join([repr(mark), *expressions, repr(mark)])} LIMIT 1".encode(errors="surrogateescape")
@@ -109,7 +113,8 @@ class ClientProcess:
     def take_errors(self) -> list[ClientError]:
         """Return the errors since the last call, each of which may concern only its object."""
         self._read_errors()
-        errors, self._errors = self._errors, []
+        errors = self._errors
+        self._errors = []
         return errors
 
     def check(self) -> None:
@@ -124,14 +129,15 @@ class ClientProcess:
             self._wait()
             self.check()
 
-    def failure(self, reason: object) -> OperationError:
-        return OperationError(f"{self._failure}: {reason}", Reason.LOAD)
+    def failure(self, cause: str) -> OperationError:
+        return OperationError(self._failure, Reason.LOAD, cause=cause)
 
     def failure_at(self, found: ClientError) -> OperationError:
+        """Return the error that ends the load because of one that the client has printed."""
         line, error = found
         if error.code == _ER_SCHEMA_DIR_EXISTS:  # no fault of the dump, and no statement removes the directory
             advice = "An unfinished clone leaves such directories. Use a newly initialized server, or another clone"
-            return OperationError(f"{self._failure}: {error}. {advice}", Reason.NOT_EMPTY)
+            return OperationError(self._failure, Reason.NOT_EMPTY, cause=error, advice=advice)
         text = re.sub(r" near '.*", "", error.text)  # that part of the statement may have a password's hash
         if error.code in NO_TABLESPACE:
             text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
@@ -161,6 +167,7 @@ class ClientProcess:
         return True
 
     def _note_end(self) -> None:
+        """Wait for a client that has closed its pipes. Raises OperationError unless it was done, and has succeeded."""
         code = self._process.wait()
         self.check()
         if code or not self._input.closed:
@@ -168,6 +175,7 @@ class ClientProcess:
             raise self.failure(said or f"exit code {code}")
 
     def _read_errors(self) -> None:
+        """Read the new lines of the client's standard error, and keep or raise each error in them."""
         while data := os.pread(self._error_file.fileno(), _READ_BYTES, self._errors_read):
             end = data.rfind(b"\n") + 1
             if not end and len(data) < _READ_BYTES:
@@ -176,11 +184,15 @@ class ClientProcess:
                 self._complaint = data.strip().rpartition(b"\n")[2]
             self._errors_read += end or len(data)
             for code, line, text in _ERROR.findall(data[: end or None].decode(errors="replace")):
-                found = ClientError(int(line or 0) - self._own_lines, QueryError(int(code or 0), text))
-                may_go_on = is_about_object(found.error.code) and int(line or 0) != self._question_line
-                if not may_go_on and found.error.code != ER.ERROR_DURING_COMMIT:  # see `TableRows.recover`
-                    raise self.failure_at(found)
-                self._errors.append(found)
+                self._add_error(int(line or 0), QueryError(int(code or 0), text))
+
+    def _add_error(self, line: int, error: QueryError) -> None:
+        """Keep an error for `take_errors`, or raise it if the load cannot go on. `line` is as the client counts."""
+        found = ClientError(line - self._own_lines, error)
+        may_go_on = is_about_object(error.code) and line != self._question_line
+        if not may_go_on and error.code != ER.ERROR_DURING_COMMIT:  # see `TableRows.recover`
+            raise self.failure_at(found)
+        self._errors.append(found)
 
 
 def _unread_bytes(pipe: IO[bytes]) -> int:

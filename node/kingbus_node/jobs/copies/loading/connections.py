@@ -60,6 +60,8 @@ class LoadConnections:
         self._threads.append(thread)
 
     def submit(self, job: TableJob) -> None:
+        """Queue a job, after waiting until the queue has room for it."""
+
         def has_room() -> bool:
             jobs = self._running + self._waiting
             return len(jobs) < _MAX_JOBS and sum(other.size for other in jobs) < _BYTES_EACH * self.count
@@ -74,6 +76,7 @@ class LoadConnections:
         self._wait_until(lambda: not any(table in (None, job.table) for job in self._running + self._waiting))
 
     def check(self) -> None:
+        """Raise the error of the first job that has failed, if any has."""
         if self._error is not None:
             raise self._error
 
@@ -97,6 +100,7 @@ class LoadConnections:
             self._tick()
 
     def _serve(self, connection: ServerConnection) -> None:
+        """Run jobs on one connection until the load is closed. Each connection's thread runs this."""
         setup: Sequence[bytes] = ()
 
         def run(sql: bytes) -> None:
@@ -112,7 +116,8 @@ class LoadConnections:
             while job := self._take():
                 try:
                     if job.setup != setup:
-                        for statement in (setup := job.setup):
+                        setup = job.setup
+                        for statement in setup:
                             run(statement)
                     job.work(run)
                 except Exception as error:  # noqa: BLE001 - the caller's thread raises it
@@ -123,12 +128,13 @@ class LoadConnections:
 
     def _fail(self, job: TableJob, error: Exception) -> None:
         if isinstance(error, ServerError):
-            error = OperationError(f"{self._failure}: table {'.'.join(job.table)}: {error}", Reason.LOAD)
+            error = OperationError(f"{self._failure}: table {'.'.join(job.table)}", Reason.LOAD, cause=error)
         with self._changed:
             self._error = self._error or error
             self._is_closed = True
 
     def _take(self) -> TableJob | None:
+        """Wait for a job that may start, and return it; None once the load is closed."""
         with self._changed:
             while not self._is_closed:
                 if job := _first_ready(self._running, self._waiting):
@@ -140,6 +146,7 @@ class LoadConnections:
 
 
 def _first_ready(running: Sequence[TableJob], waiting: Sequence[TableJob]) -> TableJob | None:
+    """Return the first waiting job that may start now. The jobs of one table start in their order."""
     busy = {job.table for job in running}
     blocked = {job.table for job in running if job.is_alone}
     for job in waiting:

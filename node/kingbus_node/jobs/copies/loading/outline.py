@@ -58,7 +58,8 @@ class OutlineEntry(NamedTuple):
     def definition(self) -> Statement | None:
         """Its statement, if that creates an object within a database."""
         text = self.sql.encode("latin-1")
-        text = program[2] if (program := _PROGRAM.fullmatch(text)) else text.rstrip().removesuffix(b";")
+        program = _PROGRAM.fullmatch(text)  # a stored program stands between two DELIMITER lines
+        text = program[2] if program else text.rstrip().removesuffix(b";")
         if self.kind == Kind.DATABASE or not _CREATE.match(text):
             return None
         return Statement(text, self.database, self.collation, self.sql_mode)
@@ -83,7 +84,8 @@ class DumpOutline:
     def decode(cls, chunks: Iterable[bytes]) -> Self | None:
         """Take the chunks of a stored outline. Return None if there are none, or they are in a later format."""
         outline = cls()
-        outline._blocks, outline._buffer = [zstd.compress(chunk, 1) for chunk in chunks], bytearray()
+        outline._blocks = [zstd.compress(chunk, 1) for chunk in chunks]
+        outline._buffer = bytearray()
         return outline if next(outline.encode(), b"").startswith(_VERSION) else None
 
     def encode(self) -> Iterator[bytes]:
@@ -120,6 +122,7 @@ class DumpOutline:
         yield from passed
 
     def _add(self, piece: DumpPiece) -> None:
+        """Add the dump's next piece. Raises NotUnderstoodError if it may belong to any table."""
         kind, text, database, table = piece
         if kind is PieceKind.UNREAD or (table and not database):
             raise NotUnderstoodError
@@ -131,15 +134,20 @@ class DumpOutline:
         elif kind is PieceKind.COMMENT or database in SYSTEM_SCHEMAS:
             return
         elif kind in _ROWS:
-            start = self._offset
-            rows = self._rows
-            if rows and (rows.database, rows.table, rows.end) == (database, table, start):
-                start = rows.start
-            else:
-                self._end_rows()
-            self._rows = OutlineEntry(Kind.TABLE, database, table, start=start, end=self._offset + len(text))
+            self._add_rows(piece)
         elif entry := self._describe(piece):
             self._write(entry)
+
+    def _add_rows(self, piece: DumpPiece) -> None:
+        """Begin a byte range of rows, or extend the last one if these rows follow it directly in the same table."""
+        start = self._offset
+        rows = self._rows
+        if rows and (rows.database, rows.table, rows.end) == (piece.database, piece.table, start):
+            start = rows.start
+        else:
+            self._end_rows()
+        end = self._offset + len(piece.text)
+        self._rows = OutlineEntry(Kind.TABLE, piece.database, piece.table, start=start, end=end)
 
     def _describe(self, piece: DumpPiece) -> OutlineEntry | None:
         """Return the entry for a statement; None if no table needs it, and it defines nothing."""
@@ -167,6 +175,7 @@ class DumpOutline:
         return entry._replace(kind=_UNSELECTABLE)
 
     def _note_setting(self, text: bytes) -> None:
+        """Follow the changes of sql_mode and of the character set, which decide how later statements are read."""
         if modes := _SETS_MODE.findall(text):
             self._sql_mode = sum(bit for name, bit in _SQL_MODES.items() if name in modes[-1])
         if found := _SETS_CHARSET.search(text):

@@ -103,12 +103,14 @@ class ParallelLoad:
         self._client.finish()
 
     def _open_table(self, piece: DumpPiece) -> _OpenTable | None:
+        """Return the table that a piece creates, if its rows may go to the further connections."""
         if piece.kind is not PieceKind.CREATE_TABLE or piece.database in ("", *SYSTEM_SCHEMAS):
             return None
         plan = TablePlan.of(piece.text)
         return _OpenTable((piece.database, piece.table), plan) if plan.is_innodb and self._is_by_a_tool else None
 
     def _wait_before(self, piece: DumpPiece) -> None:
+        """Wait for the jobs that a statement could interfere with: those of its own table, or else all."""
         is_unrelated = self._table is not None and not self._table.plan.has_foreign_keys
         is_harmless = piece.kind in (PieceKind.USE, PieceKind.DROP_TABLE) and piece.database not in SYSTEM_SCHEMAS
         if is_unrelated or is_harmless:
@@ -141,7 +143,9 @@ class ParallelLoad:
         return True
 
     def _end_table(self) -> None:
-        table, self._table = self._table, None
+        """Finish the open table, whose rows have all been handed over: queue the building of its indexes."""
+        table = self._table
+        self._table = None
         if table is None:
             return
         if table.keys is not None:
@@ -159,6 +163,7 @@ class ParallelLoad:
         return self._settings
 
     def _leave_out(self, piece: DumpPiece) -> None:
+        """Tell the client that it does not get a piece, so that its errors still name the right line."""
         self._client.skip_lines(_count_lines(piece.text))
 
 
@@ -190,4 +195,5 @@ class _LateKeys:
 
 
 def _count_lines(text: bytes) -> int:
-    return 1 if text.find(b"\n") == len(text) - 1 else text.count(b"\n")
+    is_one_line = text.find(b"\n") == len(text) - 1  # as most INSERTs are, and `find` is faster than `count`
+    return 1 if is_one_line else text.count(b"\n")

@@ -97,12 +97,20 @@ def unquote(name: bytes) -> str:
 
 
 class _PieceReader:
+    """Cuts pieces off the front of a buffer, `_data` from the offset `_at` on, and refills that from the chunks.
+
+    The methods that return a piece return None if the buffer does not hold all of it yet.
+    """
+
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
         self._data = b""
         self._at = 0
-        self._database = self._table = ""
-        self._is_by_kingbus = self._is_in_floats = self._has_long_values = False
+        self._database = ""  # of the last USE
+        self._table = ""  # the last one that a statement has named
+        self._is_by_kingbus = False
+        self._is_in_floats = False  # among the statements that correct FLOAT values
+        self._has_long_values = False  # the next INSERT takes values from user variables
 
     def pieces(self) -> Iterator[DumpPiece]:
         while len(self._data) < _HEAD and self._read_more():
@@ -110,7 +118,8 @@ class _PieceReader:
         self._is_by_kingbus = _BY_KINGBUS.match(self._data) is not None
         while self._at < len(self._data) or self._read_more():
             rows = _INSERT.match(self._data, self._at) or _LONG_VALUE.match(self._data, self._at)
-            if piece := self._read_rows(rows) if rows else self._read_other():
+            piece = self._read_rows(rows) if rows else self._read_other()
+            if piece:
                 yield piece
             elif rows and self._left() > MAX_ROWS and not self._has_carriage_returns():
                 yield from self._long_rows()
@@ -123,12 +132,14 @@ class _PieceReader:
         return len(self._data) - self._at
 
     def _read_more(self) -> bool:
+        """Append the next chunk to the buffer. Return False at the dump's end."""
         if chunk := next(filter(None, self._chunks), b""):
             self._data = self._data[self._at :] + chunk
             self._at = 0
         return bool(chunk)
 
     def _take(self, kind: PieceKind, end: int, table: str = "", database: str = "") -> DumpPiece:
+        """Cut off the buffer's front up to the offset `end`, and return it as a piece."""
         text = self._data[self._at : end]
         self._at = end
         return DumpPiece(kind, text, database or self._database, table)
@@ -145,6 +156,7 @@ class _PieceReader:
         return 0 if end < 0 else end + 2
 
     def _read_rows(self, start: re.Match[bytes]) -> DumpPiece | None:
+        """Read an INSERT, or a SET with a part of a long value. `start` has matched its first words."""
         if start.re is _LONG_VALUE:
             self._has_long_values = True
         else:
@@ -162,6 +174,7 @@ class _PieceReader:
         return self._take(PieceKind.ROWS if is_plain else PieceKind.OTHER_ROWS, end, self._table)
 
     def _long_rows(self) -> Iterator[DumpPiece]:
+        """Yield an INSERT that is too long for one piece, in parts as they arrive."""
         while not (end := self._find_line_end(len(self._data))):
             yield self._take(PieceKind.OTHER_ROWS, len(self._data) - 1, self._table)  # the last may be the semicolon
             if not self._read_more():
@@ -192,6 +205,7 @@ class _PieceReader:
         return found and self._take(PieceKind.OTHER_ROWS, found.end(), unquote(found[2]), unquote(found[1]))
 
     def _read_program(self, start: re.Match[bytes]) -> DumpPiece | None:
+        """Read from the DELIMITER line that `start` has matched to the one that ends it."""
         ending = b"%b\n%b" % (start[1], _DELIMITER_END)
         end = self._at
         while (end := self._data.find(ending, end + 1)) >= 0:
@@ -201,6 +215,7 @@ class _PieceReader:
         return None
 
     def _read_statement(self) -> DumpPiece | None:
+        """Read any other statement up to its semicolon, and tell its kind by the first of `_FORMS` that it matches."""
         last = next((token for token in _TOKEN.finditer(self._data, self._at) if token.lastgroup), None)
         if last is None or last.lastgroup != "end":
             return None
@@ -211,13 +226,15 @@ class _PieceReader:
                 if kind is PieceKind.DATABASE:
                     return self._take(kind, last.end(), database=name)
                 if kind is PieceKind.USE:
-                    self._database, name = name, ""
+                    self._database = name
+                    return self._take(kind, last.end())
                 self._table = name or self._table
                 return self._take(kind, last.end(), name)
         return self._take(PieceKind.OTHER, last.end())
 
 
 def _count_quotes(values: bytes) -> int:
+    """Count the single quotes that no backslash escapes."""
     if b"\\" not in values:
         return values.count(b"'")
     values = values.replace(b"\\\\", b"")

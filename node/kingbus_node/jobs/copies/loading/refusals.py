@@ -37,13 +37,16 @@ class Refusals:
     def add_object(self, label: str, sql: bytes, error: QueryError, remark: str = "") -> None:
         """Record a statement, unless its object has an earlier one. `label` is as in ``view shop.latest``."""
         text = _shorten(sql, _SQL_BYTES)
-        has_secret = _HAS_SECRET.search(sql.decode(errors="replace"))
-        reason, text = _without_values(error, text, 0) if has_secret else (str(error), text)
+        if _HAS_SECRET.search(sql.decode(errors="replace")):
+            reason, text = _without_values(error, text, shortest=0)
+        else:
+            reason = str(error)
         with self._lock:
             if label in self._objects or self._has_room():
                 self._objects.setdefault(label, _entry(f"{label}{NOT_CREATED}{reason}{remark}", text))
 
     def add_rows(self, table: tuple[str, str], sql: bytes, error: QueryError, count: int = 1) -> None:
+        """Record `count` rows that a table has refused. Only the first few statements of each table are kept."""
         with self._lock:
             if table in self._rows or self._has_room():
                 self._row_counts[table] += count
@@ -62,6 +65,7 @@ class Refusals:
             return [*found, *self._objects.values(), *more]
 
     def _has_room(self) -> bool:
+        """Return whether one more object or table may be named. If not, remember that some were left out."""
         self._has_more = len(self._objects) + len(self._rows) >= _MOST
         return not self._has_more
 
@@ -71,7 +75,10 @@ def _shorten(sql: bytes, size: int) -> str:
 
 
 def _without_values(error: QueryError, sql: str, shortest: int) -> tuple[str, str]:
-    """Hide the strings of a statement from a length on, and those that its error may quote."""
+    """Return an error's text and its statement, with the strings hidden that may be secret.
+
+    In the statement, those are the strings with at least `shortest` characters. In the error, they are all.
+    """
 
     def hide(found: re.Match[str]) -> str:
         return found[0] if found[0][0] == "`" or len(found[0]) - 2 < shortest else _HIDDEN

@@ -112,7 +112,9 @@ class TableRows:
                 dropped.append((name, to_bytes(f"{alter} ADD {clause}")))
             yield
             for name, adding in reversed(dropped):
-                if attempt(run, adding + _IN_PLACE) and (error := attempt(run, adding)):
+                if attempt(run, adding + _IN_PLACE) is None:
+                    continue
+                if error := attempt(run, adding):  # once more, with whichever algorithm the server chooses
                     self._refusals.add_object(f"column {name} of {ObjectName.of_table(*self.name)}", adding, error)
 
 
@@ -126,8 +128,13 @@ def _plain_definitions(table: CreateTable) -> Iterator[str]:
     collated = []
     for column in table.columns:
         charset, is_collated, _ = column.collation.partition("_")
-        bare.append(f"{column.quoted_name} {column.declaration}{f' CHARACTER SET {charset}' if charset else ''}")
-        collated.append(bare[-1] + (f" COLLATE {column.collation}" if is_collated else ""))
+        definition = f"{column.quoted_name} {column.declaration}"
+        if charset:
+            definition += f" CHARACTER SET {charset}"
+        bare.append(definition)
+        if is_collated:
+            definition += f" COLLATE {column.collation}"
+        collated.append(definition)
     generated = {column.quoted_name for column in table.columns if column.formula}
     keys = (key for key in table.constraints if key[0] == "primary" and generated.isdisjoint(key))
     yield f"({', '.join([*collated, *map(' '.join, keys)])}) ENGINE = {table.engine}"

@@ -113,6 +113,7 @@ class LoadingClient:
         self._process.finish()
 
     def _run_rows(self, piece: DumpPiece) -> None:
+        """Send an INSERT, or a part of a long one. At its end, commit it, or if it is refused, try its rows singly."""
         process = self._process
         table = self._table
         process.send(piece.text)
@@ -129,15 +130,18 @@ class LoadingClient:
             table.recover(bytes(sql), found.error, self._execute, partial(self._count_kept, table))
 
     def _commit_rows(self, own: bytes = b"") -> None:
+        """Send `own`, which is SQL with its delimiter. Then commit, and count the rows of the last statement."""
         (count,) = self._process.ask(["@kingbus_rows"], [b"SET @kingbus_rows = ROW_COUNT()", b"COMMIT"], own)
         self._stored += max(0, int(count))
 
     def _count_kept(self, table: TableRows) -> int:
+        """Return how many rows a failed INSERT has left in the table. Only an engine without transactions keeps any."""
         if table.definition.engine == "innodb":
             return 0
         history = " FOR SYSTEM_TIME ALL" if table.definition.is_versioned else ""
         (count,) = self._process.ask([f"(SELECT COUNT(*) FROM {quote_name(table.name[1])}{history})"])
-        before, self._stored = self._stored, int(count)
+        before = self._stored
+        self._stored = int(count)
         return max(0, self._stored - before)
 
     def _execute(self, sql: bytes) -> None:
@@ -147,6 +151,7 @@ class LoadingClient:
             raise errors[0].error
 
     def _run_statements(self, piece: DumpPiece) -> None:
+        """Run a piece that has no rows, such as a definition, and deal with each of its errors."""
         process = self._process
         first_line = self._process.line
         if piece.kind is PieceKind.CREATE_TABLE:
@@ -164,17 +169,14 @@ class LoadingClient:
             self._handle_error(piece, _statement_at(piece, found.line - first_line), found)
 
     def _handle_error(self, piece: DumpPiece, sql: bytes, found: ClientError) -> None:
+        """Record that the server has refused the statement `sql`, or raise OperationError if the load cannot go on."""
         kind, name = _subject(sql, piece.database)
         is_system_table = kind == "TABLE" and piece.database in SYSTEM_SCHEMAS
         if not kind or is_system_table or not is_about_object(found.error.code):
             raise self._process.failure_at(found)
-        if kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR:
-            delimiter = _delimiter(piece)
-            with preconditions.with_dropped_columns(self._execute, sql):
-                self._process.ask(own=b"DELIMITER %b\n%b%b\nDELIMITER ;\n" % (delimiter, sql, delimiter))
-                errors = self._process.take_errors()
-            if not errors:
-                return
+        names_dropped_column = kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR
+        if names_dropped_column and self._retry_trigger(sql, _delimiter(piece)):
+            return
         remark = ""
         if piece.kind is PieceKind.CREATE_TABLE and self._table is not None:
             if kind == "TABLE" and self._table.create_stand_in(self._execute):
@@ -183,6 +185,13 @@ class LoadingClient:
                 self._missing.add(self._table.name)
         label = f"{kind.lower()} {name or f'at line {found.line}'}"
         self._refusals.add_object(label, sql, found.error, remark)
+
+    def _retry_trigger(self, sql: bytes, delimiter: bytes) -> bool:
+        """Create a trigger while its table briefly has the dropped columns that it names. Return whether that works."""
+        with preconditions.with_dropped_columns(self._execute, sql):
+            self._process.ask(own=b"DELIMITER %b\n%b%b\nDELIMITER ;\n" % (delimiter, sql, delimiter))
+            errors = self._process.take_errors()
+        return not errors
 
 
 def _delimiter(piece: DumpPiece) -> bytes:

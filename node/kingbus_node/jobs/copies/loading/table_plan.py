@@ -16,9 +16,12 @@ _DEPENDS_ON_ORDER: Final = frozenset({"fulltext", "spatial", "vector", "hash", "
 
 @dataclass(frozen=True, slots=True)
 class TablePlan:
-    """`is_innodb`: otherwise its rows stay in the dump's own session. `any_order`: the order in which they are inserted
-    makes no difference. `late_keys`: the names and definitions of the indexes that may be built after them.
-    `ascii_setting`: a statement after which an INSERT in ASCII stores the same with less work, if there is one.
+    """The freedom that a load has with one table's rows.
+
+    :ivar is_innodb: if not, its rows stay in the dump's own session
+    :ivar any_order: the order in which the rows are inserted makes no difference
+    :ivar late_keys: the names and definitions of the indexes that may be built after the rows
+    :ivar ascii_setting: a statement after which an INSERT in ASCII stores the same with less work, if there is one
     """
 
     is_innodb: bool
@@ -30,10 +33,9 @@ class TablePlan:
     @classmethod
     def of(cls, statement: bytes) -> Self:
         table = CreateTable(statement.decode(errors="surrogateescape"), {})
-        # History partitions follow the order of the inserts too.
-        is_ordinary = not (table.is_versioned or table.is_sequence) and all(
-            map(_DEPENDS_ON_ORDER.isdisjoint, table.constraints)
-        )
+        has_special_index = not all(map(_DEPENDS_ON_ORDER.isdisjoint, table.constraints))
+        # The history partitions of a versioned table follow the order of the inserts too.
+        is_ordinary = not (table.is_versioned or table.is_sequence or has_special_index)
         has_primary_key = any(item[0] == "primary" for item in table.constraints)
         return cls(
             is_innodb=table.engine == "innodb",
@@ -45,7 +47,9 @@ class TablePlan:
 
 
 def _ascii_setting(table: CreateTable) -> bytes:
-    """A server parses a character set of single bytes faster, and need not convert it for columns that have it too.
+    """Return the statement for `TablePlan.ascii_setting`, or b"".
+
+    A server parses a character set of single bytes faster, and need not convert it for columns that have it too.
     An expression may depend on the session's character set, so a table with one is left alone.
     """
     has_expressions = "check" in table.words or any(clause.expressions for clause in table.clauses)

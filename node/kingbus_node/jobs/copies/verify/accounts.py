@@ -29,10 +29,14 @@ class SeparateAccounts:
             rows = session.query("SELECT User, Host, 'Y' IN (Repl_slave_priv, Super_priv) FROM mysql.user")
             for user, host, is_privileged in rows:
                 is_needed_first = is_privileged == "1" or user == session.login.user
-                (privileged if is_needed_first else ordinary).add((str(user), str(host)))
+                if is_needed_first:
+                    privileged.add((str(user), str(host)))
+                else:
+                    ordinary.add((str(user), str(host)))
         self._names |= privileged - ordinary
 
     def explains(self, difference: Difference) -> bool:
+        """Return whether a difference is in an account that each server gets separately, and so is no fault."""
         name = difference.name
         if name.kind is not Kind.ACCOUNT:
             return False

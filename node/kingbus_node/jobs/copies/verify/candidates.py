@@ -20,14 +20,18 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
 class CandidateVerdict:
+    """The result for one candidate: a `verdict` of its comparison `against` the source, or else an `error`."""
+
     server: Address
     against: Address | None = None  # None if the comparison has failed
     verdict: Verdict = field(default_factory=Verdict)
-    error: str | None = None
+    error: Message | None = None
 
     @property
     def outcome(self) -> Outcome:
@@ -46,20 +50,23 @@ def verify_candidates(context: JobContext, patience: float) -> Iterator[Candidat
             yield _verify(context, server, health, patience)
         except (OperationError, ServerError, AdminError) as error:
             context.observer.check_interrupt()
-            yield CandidateVerdict(server, error=str(error))
+            yield CandidateVerdict(server, error=Message(error))
 
 
 def _read_candidates(context: JobContext) -> dict[str, ServerHealth]:
+    """Return the health of each managed server but the source, by its address."""
     status = context.client.status()
     if context.client.stale or (status.failover != "off" and not status.servers):
-        raise OperationError("no leader has reported the candidates, so they cannot be compared. See `kingbus status`")
+        advice = Message("See ", suggest("status"))
+        raise OperationError("no leader has reported the candidates, so they cannot be compared", advice=advice)
     return {one.server: one for one in status.servers if one.role != "source"}
 
 
 def _verify(context: JobContext, server: Address, health: ServerHealth, patience: float) -> CandidateVerdict:
+    """Compare one candidate, and remove its marks if it is equal. Raises OperationError if it is not fit for that."""
     if health.state != "up" or health.errant_gtids:  # a mark would outlast the rewind that repairs it
         problem = "it has errant transactions" if health.errant_gtids else f"its state is {health.state}"
-        raise OperationError(f"{problem}. See `kingbus status`", Reason.REPLICATION)
+        raise OperationError(problem, Reason.REPLICATION, advice=Message("See ", suggest("status")))
     with first_login():
         session = DbaSession(context.login, server, context.observer, job=Job.VERIFY)
     with closing(session):
@@ -68,5 +75,6 @@ def _verify(context: JobContext, server: Address, health: ServerHealth, patience
         # An account that only reads can settle a doubt in the log, but cannot remove a mark from the server.
         may_write = not missing_privileges(session.grants, session.dialect, Job.FILL)
         clears_mark = may_write or not read_marks(session)
-    result = verify_replica(context, VerifyReplicaRequest(server, None, (), patience, clears_mark))
+    request = VerifyReplicaRequest(server, against=None, patterns=(), patience=patience, clears_mark=clears_mark)
+    result = verify_replica(context, request)
     return CandidateVerdict(server, result.against, result.verdict)

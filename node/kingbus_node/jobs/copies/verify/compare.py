@@ -11,6 +11,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.facts.table_lists import read_unopened_memory_tables
 from kingbus_node.dbserver.fingerprints.model import (
+    Comparison,
     Difference,
     DifferenceKind,
     Kind,
@@ -28,6 +29,7 @@ from kingbus_node.jobs.copies.verify.survey import Survey, SuspectRows, list_tab
 from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared, Verdict
 from kingbus_node.store.state import LogState
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
 
 PATIENCE: Final = 60.0
 _EVERYTHING: Final = Scope()
@@ -80,6 +82,8 @@ def _check_comparable(actual: Server, expected: Server, source: Server) -> None:
 
 
 class _Comparison:
+    """One comparison. A survey reads everything once, and whatever it finds unequal is read again until settled."""
+
     def __init__(self, servers: Servers, scope: Scope) -> None:
         self._servers = servers
         self._scope = scope
@@ -92,18 +96,11 @@ class _Comparison:
         skipped = self._unopened_memory_tables()
         survey = Survey(self._servers, lambda name: name in scope and name not in skipped)
         definitions = survey.run(with_other_objects=scope.is_everything)
-        verdict.tables, verdict.rows, verdict.objects = definitions.tables, survey.equal_rows, definitions.objects
+        verdict.tables = definitions.tables
+        verdict.rows = survey.equal_rows
+        verdict.objects = definitions.objects
         self._unsettled = survey.suspect_rows
-        separate = self._separate_accounts([*definitions.differences, *definitions.not_compared])
-        suspects = [difference.name for difference in definitions.differences if difference not in separate]
-        if scope.is_everything:  # a changed view or GRANT would look the same, so these must not pass as equal
-            verdict.uncompared += [
-                Uncompared(one.name, f"the two versions may spell it differently ({', '.join(one.parts)})")
-                for one in definitions.not_compared
-                if one not in separate
-            ]
-        elif note := describe_not_compared(definitions):
-            verdict.notes.append(note)
+        suspects = self._suspect_definitions(definitions)
         try:
             for finding in settle_definitions(self._servers, [*suspects, *survey.unreadable]):
                 self._add(finding)
@@ -113,12 +110,27 @@ class _Comparison:
         except OperationError as error:
             if error.reason is not Reason.REPLICATION or not verdict.differences:
                 raise
-            verdict.notes.append(f"The comparison ended early: {error}.")
+            # A difference often stops replication, and it is still worth reporting.
+            verdict.notes.append(Message("The comparison ended early: ", error, "."))
             verdict.uncompared += [Uncompared(name, "the comparison ended early") for name in sorted(self._unsettled)]
         verdict.differences.sort(key=lambda difference: (difference.name.kind is not Kind.TABLE, difference.name))
         return verdict
 
+    def _suspect_definitions(self, definitions: Comparison) -> list[ObjectName]:
+        """Return the objects whose definitions the survey has found unequal. Record those that it could not compare."""
+        separate = self._separate_accounts([*definitions.differences, *definitions.not_compared])
+        if self._scope.is_everything:  # a changed view or GRANT would look the same, so these must not pass as equal
+            self._verdict.uncompared += [
+                Uncompared(one.name, f"the two versions may spell it differently ({', '.join(one.parts)})")
+                for one in definitions.not_compared
+                if one not in separate
+            ]
+        elif note := describe_not_compared(definitions):
+            self._verdict.notes.append(note)
+        return [difference.name for difference in definitions.differences if difference not in separate]
+
     def _settle_rows(self) -> None:
+        """Read again the rows of each table that the survey has not found equal."""
         if not self._unsettled:
             return
         self._servers.begin()
@@ -139,6 +151,7 @@ class _Comparison:
             self._verdict.uncompared.append(finding)
 
     def _unopened_memory_tables(self) -> set[ObjectName]:
+        """Return the MEMORY tables that a server has not opened since its start, and note that they are left out."""
         names = {
             name
             for side in self._servers.sides
@@ -165,6 +178,7 @@ class _Comparison:
 
 
 def _has_comparable_rows(finding: Finding) -> bool:
+    """Return whether a table with this finding about its definition still has the same columns on both servers."""
     if isinstance(finding, Uncompared):
         return False
     return finding.kind is DifferenceKind.DEFINITION and Part.COLUMNS not in finding.parts

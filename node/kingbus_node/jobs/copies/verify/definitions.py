@@ -28,7 +28,9 @@ _PAUSE: Final = 0.2  # seconds between two readings
 
 @dataclass(frozen=True, slots=True)
 class _Reading:
-    before: DdlCounters
+    """The definitions of the suspects on both servers at one time."""
+
+    before: DdlCounters  # the source's, before the reading
     after: DdlCounters
     committing: GtidSet  # on the source. A replica can have these first, if their acknowledgement is late
     expected: dict[ObjectName, Fingerprint]
@@ -37,6 +39,7 @@ class _Reading:
     differences: dict[ObjectName, Difference]
 
     def confirms(self, earlier: _Reading, name: ObjectName) -> bool:
+        """Return whether both readings agree on an object, and no DDL on the source can explain its difference."""
         return (
             self._state(name) == earlier._state(name)
             and _counted(self.after, name.kind) == _counted(earlier.before, name.kind)
@@ -55,10 +58,14 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
     while pending:
         reading = _read(servers, pending)
         pending &= {*reading.differences, *reading.errors}
-        if confirmed := {name for name in pending if earlier is not None and reading.confirms(earlier, name)}:
+        confirmed = {name for name in pending if earlier is not None and reading.confirms(earlier, name)}
+        if confirmed:
             servers.check_one_source()
         for name in sorted(confirmed):
-            yield Uncompared(name, reading.errors[name]) if name in reading.errors else reading.differences[name]
+            if name in reading.errors:
+                yield Uncompared(name, reading.errors[name])
+            else:
+                yield reading.differences[name]
         pending -= confirmed
         if earlier is not None and time.monotonic() > deadline:
             for name in sorted(pending):
@@ -70,6 +77,7 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
 
 
 def _read(servers: Servers, names: Collection[ObjectName]) -> _Reading:
+    """Read and compare the definitions of some objects, once both servers have all that the source has now."""
     source = servers.source.session
     before = read_ddl_counters(source)
     servers.begin()

@@ -24,25 +24,29 @@ from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
-from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
 from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
 class VerifyReplicaRequest:
+    """The replica to compare, and the options of ``replicas verify``."""
+
     server: Address
-    against: Address | None
+    against: Address | None  # None for the source
     patterns: Sequence[str]  # valid for `TablePattern`; none for every object
-    patience: float
-    clears_mark: bool
+    patience: float  # seconds to wait for a server to catch up, and for a busy table
+    clears_mark: bool  # if the replica is equal, remove the marks that keep it from being promoted or copied
     source_defaults_file: Path | None = None
 
 
@@ -58,6 +62,8 @@ def verify_replica(context: JobContext, request: VerifyReplicaRequest) -> Verify
 
 
 class _ReplicaCheck:
+    """One run of ``replicas verify``."""
+
     def __init__(self, context: JobContext, request: VerifyReplicaRequest) -> None:
         self._client = context.client
         self._request = request
@@ -66,8 +72,8 @@ class _ReplicaCheck:
         other_file = request.source_defaults_file
         self._login = context.login if other_file is None else Login.read(other_file)  # for the other servers
         self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
-        self._notes: list[str] = []
-        self._unmatched = set(request.patterns)
+        self._notes: list[Text] = []
+        self._unmatched = set(request.patterns)  # the patterns that no table has matched so far
 
     def run(self) -> VerifyReplicaResult:
         request = self._request
@@ -105,24 +111,26 @@ class _ReplicaCheck:
 
     def _find_source(self) -> tuple[ClusterView | None, Address]:
         """Return the cluster, which --against may do without, and the server on which writes can be held up."""
-        replica, *others = self._sessions
-        for other in others:
-            identity = read_identity(other)
-            if any(channel.source.name == identity.name for channel in read_channels(replica)):
+        if self._request.against is None:
+            cluster = read_cluster(self._client)
+            return cluster, cluster.source
+        replica, other = self._sessions
+        identity = read_identity(other)
+        if any(channel.source.name == identity.name for channel in read_channels(replica)):
+            return None, other.address  # the replica reads from it directly
+        stand_still = _stand_still_together(replica, other)
+        try:
+            cluster = read_cluster(self._client)
+        except (OperationError, NoResponseError):
+            if stand_still:
                 return None, other.address
-            stand_still = _stand_still_together(replica, other)
-            try:
-                cluster = read_cluster(self._client)
-            except (OperationError, NoResponseError):
-                if stand_still:
-                    return None, other.address
-                raise
-            is_source = identity.name == cluster.source_identity.name
-            return cluster, other.address if is_source or stand_still else cluster.source
-        cluster = read_cluster(self._client)
+            raise
+        if stand_still or identity.name == cluster.source_identity.name:
+            return cluster, other.address
         return cluster, cluster.source
 
     def _choose_scope(self, cluster: ClusterView | None) -> Scope:
+        """Return the objects to compare: those that both servers replicate, and that the user's patterns match."""
         ignore_case = read_variable(self._sessions[0], "lower_case_table_names") != "0"
         scope = Scope()
         for session in self._sessions:
@@ -158,6 +166,7 @@ class _ReplicaCheck:
         return None
 
     def _prepare_marks(self) -> None:
+        """Note a mark on the other server. If the replica's marks may be removed, lock the replica for that."""
         replica, *others = self._sessions
         for other in others:
             self._notes += [f"{other.address} {describe_mark(other, mark)}." for mark in read_marks(other)[:1]]
@@ -165,9 +174,7 @@ class _ReplicaCheck:
             replica.take_on(Job.FILL)
             replica.lock()  # so that no other command changes the data between the comparison and the mark's removal
             if command := unfinished_command(replica):
-                raise OperationError(
-                    f"`kingbus {command}` has not finished on {replica.address}. Run it again", Reason.UNFINISHED
-                )
+                raise unfinished_error(command, replica.address, advice="Run it again")
 
     def _finish_marks(self, scope: Scope) -> None:
         """Remove the marks of an equal replica, if that was asked for and the comparison has covered them."""
@@ -179,44 +186,60 @@ class _ReplicaCheck:
                 remove_marks(replica, mark)
                 self._notes.append(f"Removed the mark that {replica.address} {mark.reason}.")
             else:
-                self._notes.append(
-                    f"{replica.address} still has the mark that it {mark.reason}, so it is no candidate and no donor. "
-                    f"To remove that, run {suggest('replicas verify', replica.address, '--clear-mark')}."
-                )
+                kept = f"{replica.address} still has the mark that it {mark.reason}, so it is no candidate and no donor"
+                command = suggest("replicas verify", replica.address, "--clear-mark")
+                self._notes.append(Message(kept, ". To remove that, run ", command, "."))
 
     def _tell_cluster(self, cluster: ClusterView, outcome: Outcome, scope: Scope, started: float) -> None:
-        """Record the result for a candidate. `started` is the `time.monotonic` at which the comparison began."""
-        server = self._request.server
+        """Record a candidate's result in the cluster, and note whether the cluster still doubts the server's data.
+
+        `started` is the `time.monotonic` at which the comparison began.
+        """
         identity = read_identity(self._sessions[0]).key
-        is_equal = outcome is Outcome.EQUAL and scope.is_everything
         doubt = find_doubt(cluster.state.metadata, identity)
+        is_equal = outcome is Outcome.EQUAL and scope.is_everything
+        is_conclusive = is_equal or outcome is Outcome.DIFFERENT
         clears = is_equal and self._request.clears_mark
-        if (doubt or cluster.has_failover) and (is_equal or outcome is Outcome.DIFFERENT):
+        if is_conclusive and (doubt or cluster.has_failover):
             try:
                 self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)
             except AdminError as error:
                 if clears and doubt:
                     raise OperationError(
-                        f"{server} equals the source, but keeps its mark, and so still cannot be promoted: {error}"
+                        f"{self._request.server} equals the source, but keeps its mark, and so still cannot be "
+                        "promoted",
+                        cause=error,
                     ) from error
-                if not isinstance(error, RefusedError) or error.status != HTTPStatus.NOT_FOUND:  # it is no candidate
-                    self._notes.append(f"The cluster has not recorded this result: {str(error).rstrip('.')}.")
-                    return  # the source may lack rows itself, and then no remedy below works
+                if not _is_no_candidate(error):
+                    self._notes.append(Message("The cluster has not recorded this result: ", as_clause(error), "."))
+                    return  # the source may lack rows itself, and then no remedy for the doubt works
             else:
-                doubt = doubt if is_equal else Doubt.DIFFERS
-        if doubt and clears:
-            self._notes.append(f"Removed the mark that {server} may lack rows.")
-        elif doubt and is_equal:
+                if not is_equal:
+                    doubt = Doubt.DIFFERS
+        if doubt:
+            self._notes.append(self._describe_doubt(doubt, cluster.source, outcome, is_equal=is_equal))
+
+    def _describe_doubt(self, doubt: Doubt, source: Address, outcome: Outcome, *, is_equal: bool) -> Text:
+        """Say what has become of the cluster's doubt. `is_equal`: all objects were compared, and are equal."""
+        server = self._request.server
+        if is_equal and self._request.clears_mark:
+            return f"Removed the mark that {server} may lack rows."
+        if is_equal:
             command = suggest("replicas verify", server, "--clear-mark")
-            self._notes.append(f"{server} still has the mark that it may lack rows. To remove that, run {command}.")
-        elif doubt and outcome is Outcome.INCOMPLETE:
-            rebuild = suggest("source rejoin", server, "--rebuild", "--from", cluster.source)
-            self._notes.append(
+            return Message(f"{server} still has the mark that it may lack rows. To remove that, run ", command, ".")
+        if outcome is Outcome.INCOMPLETE:
+            return Message(
                 f"{server} cannot be promoted: it may lack rows, and only a complete comparison removes that mark. If "
-                f"you cannot remove the cause, rebuild it with {rebuild}."
+                "you cannot remove the cause, rebuild it with ",
+                suggest("source rejoin", server, "--rebuild", "--from", source),
+                ".",
             )
-        elif doubt:
-            self._notes.append(f"{server} cannot be promoted: it {doubt.describe(server, cluster.source)}.")
+        return Message(f"{server} cannot be promoted: it ", doubt.describe(server, source), ".")
+
+
+def _is_no_candidate(error: AdminError) -> bool:
+    """Return whether the cluster has refused a result only because it does not manage that server."""
+    return isinstance(error, RefusedError) and error.status == HTTPStatus.NOT_FOUND
 
 
 def _stand_still_together(first: DbaSession, second: DbaSession) -> bool:

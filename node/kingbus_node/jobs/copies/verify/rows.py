@@ -44,6 +44,7 @@ _FEW_ROWS: Final = 100  # that may be locked. InnoDB ends a deadlock by rolling 
 _MOST_NAMED: Final = 20  # differences in a table that are narrowed down to rows
 _MOST_LAG: Final = 0.4  # seconds. With more, a replica would not catch up during a lock
 _LONGEST_READ: Final = 0.8  # seconds, on the source, of a table whose writers wait for its readers
+_FIRST_PAUSE: Final = 0.05  # seconds after a round that has settled nothing. It doubles with each such round
 _LONGEST_PAUSE: Final = 2.0
 _LAGS: Final = "it seems to differ, but replication lags by more than the time for which writes may be held up"
 _ER_TABLE_DEF_CHANGED: Final = 1412
@@ -57,20 +58,28 @@ _Sums = Future[list[RowSum]]
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
+    """A key range that has yet to be found equal or different."""
+
     keys: KeyRange
     rows: int  # on the side that has more, when it was last read
     tries: int = 0  # the readings that have not settled it, or the ranges that it was cut from
-    is_fuller_in_copy: bool = False
+    is_fuller_in_copy: bool = False  # it is cut by the keys of the server that has more rows in it
 
 
 class RowCheck:
-    """The rounds for one table. `rows` counts the expected rows. Raises ServerError and OperationError."""
+    """Reads the unequal key ranges of one table again, round by round, until each is equal or surely differs.
+
+    The original is the table on the expected server, and the copy is that on the actual one. Methods raise ServerError
+    and OperationError.
+
+    :ivar rows: the rows of the original in the ranges that are settled
+    """
 
     def __init__(self, servers: Servers, catalogs: Sequence[Catalog], name: ObjectName, suspect: SuspectRows) -> None:
         self._servers = servers
         self._catalogs = catalogs
         self._name = name
-        self._key = suspect.key
+        self._key = suspect.key  # the digest of the key that the ranges are of; '' if the table can only be read whole
         self._pending = [_piece(pair, 1) for pair in suspect.pairs]
         self.rows = suspect.equal_rows
         self._surveyed = suspect.row_counts
@@ -81,10 +90,11 @@ class RowCheck:
         self._obstacle = ""  # why the last round settled nothing
         self._is_different = False
         self._surplus = 0  # the rows that the copy has more
-        self._named: list[str] = []
-        self._wide: list[Pair] = []
+        self._named: list[str] = []  # the differences that were narrowed down to rows
+        self._wide: list[Pair] = []  # the ranges that differ, and were not narrowed down
 
     def run(self) -> Iterator[Finding]:
+        """Yield the table's difference, if it has one, and an `Uncompared` if some ranges could not be settled."""
         is_settled = self._settle()
         if self._is_different:
             self.rows += sum(piece.rows for piece in self._pending)
@@ -98,46 +108,61 @@ class RowCheck:
 
     @property
     def _must_narrow(self) -> bool:
+        """Whether the whole table cannot be locked, so that ranges must be cut down to a few rows to lock those."""
         return self._is_busy or not self._may_lock_table
 
     def _settle(self) -> bool:
-        """Run rounds until no range is pending, and return True; or until the `_obstacle` has lasted too long."""
+        """Run rounds until no range is pending, and return True. Or give up, set `_obstacle`, and return False."""
         stuck_since = None
-        pause = 0.05
+        pause = _FIRST_PAUSE
         is_open = False
         while True:
             try:
-                if not is_open and not (is_open := self._open()):
+                is_open = is_open or self._open()
+                if not is_open:  # there is nothing to compare
                     return True
                 with self._limiting_reads():
                     has_advanced = self._run_round()
             except QueryError as error:
-                self._obstacle = str(error)
+                if not self._prepare_retry(error):
+                    return False
                 has_advanced = False
-                is_open = False
-                if error.code in TIME_LIMIT_ERRORS:
-                    self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
-                elif error.code not in _AFTER_DDL:
-                    if not (self._may_use_key and self._key):
-                        return False
-                    self._may_use_key = False  # the server may refuse a stored key as a literal
+                is_open = False  # DDL may have changed the definitions
             if is_open and not self._pending:
                 return True
-            if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
-                self._obstacle = "so many rows differ that the rest was left out"
-                return False
-            if self._lagged > self._servers.patience:
-                self._obstacle = _LAGS
+            if why := self._why_give_up():
+                self._obstacle = why
                 return False
             if has_advanced:
                 stuck_since = None
-                pause = 0.05
+                pause = _FIRST_PAUSE
                 continue
             stuck_since = stuck_since or time.monotonic()
             if time.monotonic() - stuck_since > self._servers.patience:
                 return False
             self._servers.pause(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
+
+    def _prepare_retry(self, error: QueryError) -> bool:
+        """Record the error of a round as the `_obstacle`, and return whether another round may succeed."""
+        if error.code in TIME_LIMIT_ERRORS:
+            self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
+            return True
+        self._obstacle = str(error)
+        if error.code in _AFTER_DDL:
+            return True
+        if self._may_use_key and self._key:  # the server may refuse a stored key as a literal, so do without
+            self._may_use_key = False
+            return True
+        return False
+
+    def _why_give_up(self) -> str:
+        """Return why further rounds are not worth their time, or ''."""
+        if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
+            return "so many rows differ that the rest was left out"
+        if self._lagged > self._servers.patience:
+            return _LAGS
+        return ""
 
     def _open(self) -> bool:
         """Read the table's definitions. Return False if it has been dropped, or has no rows of its own."""
@@ -155,9 +180,10 @@ class RowCheck:
         self._has_snapshots = self._original.has_snapshots and self._copy.has_snapshots
         is_keyed = self._may_use_key and self._original.key == self._copy.key
         key = self._original.key_digest if is_keyed else ""
-        if key != self._key:
+        if key != self._key:  # the ranges so far are of another key, so start again
             ranges = _cut(self._original, WHOLE_TABLE, CHUNK_ROWS) if key else [WHOLE_TABLE]
-            self._key, self._pending = key, [_Piece(keys, CHUNK_ROWS) for keys in ranges]
+            self._key = key
+            self._pending = [_Piece(keys, CHUNK_ROWS) for keys in ranges]
             self.rows = 0
             self._surplus = 0
             self._named = []
@@ -172,40 +198,50 @@ class RowCheck:
         if lag > _MOST_LAG:
             self._lagged += lag
         lock = self._choose_lock(first, lag)
-        if lock is not None and lock != table_lock(self._name.database, self._name.name):
-            pieces = [first]
-        pairs = None if lock is None else self._read_exactly(pieces, lock)
-        if pairs is not None:
-            self._record(pairs)
-            return True
         if lock is not None:
+            if lock != table_lock(self._name.database, self._name.name):  # it locks only the rows of the first range
+                pieces = [first]
+            pairs = self._read_exactly(pieces, lock)
+            if pairs is not None:
+                self._record(pairs)
+                return True
             self._is_busy = True
             if not self._key and first.rows > _ROUND_ROWS:  # too long to read on the chance that no write is in flight
                 return False
             self._servers.begin()
+        return self._read_without_lock(pieces, is_lagging=lag > _MOST_LAG)
+
+    def _read_without_lock(self, pieces: Sequence[_Piece], *, is_lagging: bool) -> bool:
+        """Finish a round without a lock, which can prove a range equal but not different. Returns as `_run_round`."""
+        first = pieces[0]
         try:
             started = [self._start_sum(side, pieces) for side in self._servers.sides]
             pairs = self._pairs(pieces, started)
         except QueryError as error:
             if error.code not in TIME_LIMIT_ERRORS or not self._key or first.rows <= _FEW_ROWS:
                 raise
-            self._pending[:1] = self._split(first)
+            self._pending[:1] = self._split(first)  # smaller ranges may be read within the time limit
             return True
         self.rows += sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
-        unequal = [
-            _piece(pair, piece.tries + 1)
-            for piece, pair in zip(pieces, pairs, strict=True)
-            if pair.expected != pair.actual
-        ]
-        is_narrowing = self._must_narrow or lag > _MOST_LAG
-        self._pending[: len(pieces)] = [
-            part
-            for piece in unequal
-            for part in (self._split(piece) if is_narrowing and piece.tries < _STUBBORN else [piece])
-        ]
+        is_narrowing = self._must_narrow or is_lagging
+        self._pending[: len(pieces)] = self._still_unequal(pieces, pairs, is_narrowing=is_narrowing)
         return first.tries < _STUBBORN or pairs[0].expected == pairs[0].actual
 
+    def _still_unequal(self, pieces: Sequence[_Piece], pairs: Sequence[Pair], *, is_narrowing: bool) -> list[_Piece]:
+        """Return the ranges whose sums were unequal once more. If `is_narrowing`, they are cut into smaller ones."""
+        unequal = []
+        for piece, pair in zip(pieces, pairs, strict=True):
+            if pair.expected == pair.actual:
+                continue
+            again = _piece(pair, piece.tries + 1)
+            if is_narrowing and again.tries < _STUBBORN:
+                unequal += self._split(again)
+            else:
+                unequal.append(again)
+        return unequal
+
     def _next_pieces(self) -> list[_Piece]:
+        """Return as many of the first pending ranges as fit into one round, and at least one."""
         pieces: list[_Piece] = []
         room = _ROUND_ROWS if self._has_snapshots else CHUNK_ROWS
         for piece in self._pending[:_ROUND_RANGES]:
@@ -219,7 +255,7 @@ class RowCheck:
         """Return the statement that makes the round exact, or None for a round without a lock."""
         servers = self._servers
         is_stubborn = first.tries >= _STUBBORN
-        if not first.tries:
+        if not first.tries:  # it has never been read, and is probably equal
             return None
         if lag > _MOST_LAG:
             self._obstacle = _LAGS
@@ -230,7 +266,7 @@ class RowCheck:
         if not self._may_lock_table:
             self._obstacle = f"it seems to differ, but {servers.source.session.login.user} lacks LOCK TABLES to be sure"
             return None
-        if self._is_busy and self._key and not is_stubborn:
+        if self._is_busy and self._key and not is_stubborn:  # narrow it down first
             return None
         return table_lock(self._name.database, self._name.name)
 
@@ -244,8 +280,10 @@ class RowCheck:
                 self._obstacle = f"it seems to differ, but transactions on {servers.source.address} kept it locked"
             else:
                 self._obstacle = "it seems to differ, but both servers could not be read while its writes were held up"
-                started = self._start_held(pieces, hold) if servers.begin_held(hold) else None
-                started = started if hold.is_intact() else None
+                if servers.begin_held(hold):
+                    started = self._start_held(pieces, hold)
+                if not hold.is_intact():
+                    started = None
         servers.tick(time.monotonic() - requested)  # the writers get at least half of the time
         return None if started is None else self._pairs(pieces, started)
 
@@ -257,6 +295,7 @@ class RowCheck:
                 self._start_sum(side, pieces, event) for side, event in zip(self._servers.sides, opened, strict=True)
             ]
             return started if all(event.wait(hold.deadline - time.monotonic()) for event in opened) else None
+        # Without snapshots, all rows must be read during the lock. On the source, only the lock's session can do that.
         started = [_Sums() if side.is_source else self._start_sum(side, pieces) for side in self._servers.sides]
         try:
             for side, sums in zip(self._servers.sides, started, strict=True):
@@ -270,6 +309,7 @@ class RowCheck:
         return side.snapshot.start(partial(self._sum, pieces, opened), self._original.full_name)
 
     def _sum(self, pieces: Sequence[_Piece], opened: threading.Event | None, server: Queries) -> list[RowSum]:
+        """Return each range's checksum and number of rows. `opened` is set once the table cannot be renamed."""
         if opened is not None:
             # A snapshot does not cover RENAME TABLE. From here on, the session's metadata lock does.
             server.query(f"SELECT 1 FROM {self._original.selection(WHOLE_TABLE)} LIMIT 0")
@@ -278,6 +318,7 @@ class RowCheck:
         return [self._original.read_sum(server, piece.keys) for piece in pieces]
 
     def _pairs(self, pieces: Sequence[_Piece], started: Sequence[_Sums]) -> list[Pair]:
+        """Wait for the sums of both servers, and return them side by side for each range."""
         expected = self._original.wait(started[0])
         actual = self._copy.wait(started[1])
         return [Pair(piece.keys, *sums) for piece, *sums in zip(pieces, expected, actual, strict=True)]
@@ -305,6 +346,7 @@ class RowCheck:
         self._pending[: len(pairs)] = parts
 
     def _name_rows(self, pair: Pair) -> None:
+        """Find the single rows that differ in a range, or else record the range as a whole."""
         try:
             named = locate_rows(self._original, self._copy, [pair])
         except QueryError:  # after DDL
@@ -315,9 +357,10 @@ class RowCheck:
             self._wide.append(pair)  # where it is merged with its neighbors
 
     def _split(self, piece: _Piece) -> list[_Piece]:
+        """Cut a range into about `_PIECES` smaller ones, unless the table has no key or the range has only one row."""
         if not self._key or piece.rows <= 1:
             return [piece]
-        rows = -(-piece.rows // _PIECES)
+        rows = (piece.rows + _PIECES - 1) // _PIECES  # rounded up
         table = self._copy if piece.is_fuller_in_copy else self._original
         return [_Piece(keys, rows, piece.tries) for keys in _cut(table, piece.keys, rows)]
 

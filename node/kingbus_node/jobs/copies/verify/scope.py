@@ -24,7 +24,9 @@ class Scope:
     @classmethod
     def of_tables(cls, names: Iterable[TableName] | None) -> Scope:
         """Return the scope of these tables; for None, that of all tables."""
-        return cls((lambda _: True,) if names is None else (frozenset(names).__contains__,))
+        if names is None:
+            return cls((lambda _: True,))  # unlike no test at all, this leaves out the objects that are no tables
+        return cls((frozenset(names).__contains__,))
 
     @property
     def is_everything(self) -> bool:
@@ -63,7 +65,11 @@ def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest
     def test(name: TableName) -> bool:
         database = fold(name.database or "")
         both = fold(f"{name.database}.{name.table}")
-        if database in rewritten or (database not in do_databases if do_databases else database in ignored_databases):
+        if database in rewritten:
+            return False
+        if do_databases and database not in do_databases:
+            return False
+        if not do_databases and database in ignored_databases:
             return False
         return next((is_applied for pattern, is_applied in rules if pattern.fullmatch(both)), by_default)
 
@@ -71,5 +77,6 @@ def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest
 
 
 def _like(pattern: str) -> re.Pattern[str]:
+    """Translate a pattern of SQL's LIKE into a regular expression."""
     parts = re.findall(r"\\.|.", pattern, re.DOTALL)
     return re.compile("".join(_WILDCARDS.get(part) or re.escape(part[-1]) for part in parts), re.DOTALL)

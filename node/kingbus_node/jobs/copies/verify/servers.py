@@ -32,12 +32,16 @@ from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.source_binlog import other_history, served_position
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _POLL_INTERVALS: Final = (0.001, 0.02)  # at first and at most. The closer the snapshots, the fewer suspects
 _STOP_GRACE: Final = 3.0  # seconds for which replication may be stopped, as it is when a replica is repointed
 
 
 class Endpoint(NamedTuple):
+    """A server's address, and the login for it."""
+
     login: Login
     address: Address
 
@@ -137,7 +141,7 @@ class Servers:
         started = time.monotonic()
         behind = self._begin_source()
         goal = read_binlog_end(self.source.session) if self._by_position else read_gtids(self.source.session).executed
-        stopped: list[Side] = []
+        stopped: list[Side] = []  # a side is given up when it is found stopped for the second time
         while behind := self._begin_at(behind, goal, time.monotonic() + min(_STOP_GRACE, self.patience)):
             is_over = time.monotonic() - started >= self.patience
             for side in behind:
@@ -167,9 +171,10 @@ class Servers:
             if foreign := new_foreign_gtids(server.first_gtids, gtids, read_gtids(self.source.session)):
                 raise OperationError(
                     f"during the comparison, {server.address} has executed {foreign}, which {self.source.address} "
-                    "lacks: the source has changed, or a client writes to this server. See `kingbus status`, and try "
-                    "again",
+                    "lacks",
                     Reason.REPLICATION,
+                    cause="the source has changed, or a client writes to this server",
+                    advice=Message("See ", suggest("status"), ", and try again"),
                 )
 
     def _begin_source(self) -> list[Side]:
@@ -182,7 +187,7 @@ class Servers:
     def _begin_at(self, sides: Sequence[Side], goal: Position, deadline: float) -> list[Side]:
         """Begin each snapshot as soon as its server has reached `goal`. Return the sides that have not by then."""
         behind = list(sides)
-        (interval, longest) = _POLL_INTERVALS
+        interval, longest = _POLL_INTERVALS
         while True:
             for side in [side for side in behind if self._has_reached(side.server, goal)]:
                 side.snapshot.begin()
@@ -193,6 +198,7 @@ class Servers:
             interval = min(1.5 * interval, longest)
 
     def _has_reached(self, server: Server, goal: Position) -> bool:
+        """Return whether a server has applied a position of the source: its GTIDs, or its binlog file and offset."""
         if not isinstance(goal, FilePosition):
             return has_committed(read_gtids(server.session), server.identity, goal)
         for channel in read_channels(server.session):

@@ -47,6 +47,7 @@ def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
 
 
 def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, Fingerprint]]:
+    """Return the fingerprints of all objects but tables, on the expected and on the actual server."""
     return _listing(lambda: [read_other_objects(side.snapshot, scope) for side in servers.sides])
 
 
@@ -91,7 +92,8 @@ class Survey:
 
         def start(name: ObjectName) -> Callable[[], None]:
             try:
-                original, copy = originals.open(name), copies.open(name)
+                original = originals.open(name)
+                copy = copies.open(name)
             except QueryError:
                 self.unreadable.append(name)
                 self.suspect_rows[name] = SuspectRows()
@@ -115,19 +117,20 @@ class Survey:
         if not (is_alike and original.has_snapshots and copy.has_snapshots):
             return lambda: None
         started = []
-        followed = dict[KeyRange, Future[RowSum]]()
+        copy_sums = dict[KeyRange, Future[RowSum]]()
         try:
             for chunk in original.start_chunks():
                 started.append(chunk)
-                followed[chunk.range] = copy.start(chunk.range)
-                self._between_chunks(copy, followed[started[max(0, len(started) - 3)].range], len(started))
+                copy_sums[chunk.range] = copy.start(chunk.range)
+                two_before = started[max(0, len(started) - 3)]
+                self._between_chunks(copy, copy_sums[two_before.range], len(started))
         except QueryError:
             return lambda: None
 
         def finish() -> None:
             try:
                 chunks = original.finish(started)
-                pairs = [Pair(keys, sums, copy.wait(followed.get(keys) or copy.start(keys))) for keys, sums in chunks]
+                pairs = [Pair(keys, sums, copy.wait(copy_sums.get(keys) or copy.start(keys))) for keys, sums in chunks]
             except QueryError:
                 return
             equal_rows = sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
@@ -140,6 +143,10 @@ class Survey:
         return finish
 
     def _between_chunks(self, copy: Table, earlier: Future[RowSum], count: int) -> None:
+        """Keep the two servers in step, show the progress, and renew the snapshots if they are old.
+
+        `count` chunks of the table have been started, and `earlier` is the copy's sum of the third from the last.
+        """
         if count > 2:
             copy.wait(earlier)  # a slower replica must not fall far behind, or renewing the snapshots would take long
         done, total = self._servers.expected.snapshot.progress

@@ -7,6 +7,7 @@ from enum import StrEnum, auto
 from typing import TypeAlias
 
 from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
+from kingbus_node.util.problems import Text
 
 
 class Outcome(StrEnum):
@@ -33,9 +34,11 @@ Finding: TypeAlias = Difference | Uncompared
 
 @dataclass(slots=True)
 class Verdict:
+    """All that a comparison has found, and how much it has compared."""
+
     differences: list[Difference] = field(default_factory=list)
     uncompared: list[Uncompared] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)  # sentences on what was left out on purpose
+    notes: list[Text] = field(default_factory=list)  # sentences on what was left out on purpose
     tables: int = 0  # of the expected server, like the next two
     rows: int = 0
     objects: int = 0  # other than tables
