@@ -35,8 +35,9 @@ def main(job: JobOptions, server: Address, login: Path, user: str, password_file
             )
         account = read_account(user, password_file, "")
         added = fill_empty_server(context, FillRequest(server, settings, login, account, node))
-    for line in () if added.report is None else added.report.lines():
-        click.echo(printable(line))
+    if added.report is not None:
+        for line in added.report.lines():
+            click.echo(printable(line))
     click.echo(f"{server} is a replica of the cluster, {describe_lag(added.lag)}.")
 
 

@@ -108,12 +108,13 @@ def add(
     if job.dry_run or only_check:
         return
     report = added.report
-    result = {"server": str(server), "action": "unchanged" if report is None else "added"}
-    lines = [
-        *(() if report is None else report.lines()),
-        f"{server} {'already is' if report is None else 'is'} a replica of the cluster, {describe_lag(added.lag)}.",
-    ]
-    print_result(result | (report or FillReport()).to_json(), form, "\n".join(map(printable, lines)))
+    if report is None:
+        result = {"server": str(server), "action": "unchanged", **FillReport().to_json()}
+        lines = [f"{server} already is a replica of the cluster, {describe_lag(added.lag)}."]
+    else:
+        result = {"server": str(server), "action": "added", **report.to_json()}
+        lines = [*report.lines(), f"{server} is a replica of the cluster, {describe_lag(added.lag)}."]
+    print_result(result, form, "\n".join(map(printable, lines)))
 
 
 @replicas.command("verify")
@@ -187,6 +188,7 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
 
 
 def add_connected(report: Report, replicas: Sequence[Replica]) -> Report:
+    """Add a table of connected replicas, and a line for each that needs attention."""
     report.table(_COLUMNS, [_connected_row(replica) for replica in replicas])
     _add_filters(report, replicas)
     if outdated := [text(r.id) for r in replicas if r.old_password]:

@@ -11,9 +11,11 @@ import click
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import FILE
-from kingbus_node.cli.output import Format, Report, output_option, print_result, show, text, utc
+from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text, utc
 from kingbus_node.cli.status import saved_where
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _CHUNK = 1 << 20
 
@@ -63,6 +65,7 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
 
 
 def _has_id(path: Path, file_id: str) -> bool:
+    """Return whether a file is an earlier download of these transactions. An ID is the start of their SHA-256."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest().startswith(file_id)
 
@@ -83,10 +86,12 @@ def dismiss_errant(client: AdminClient, form: Format, file_ids: tuple[str, ...],
         raise click.UsageError("give either IDs or --all")
     known = {one.id: one.dismissed for one in client.saved_errant()}
     if unknown := [name for name in file_ids if name not in known]:
-        raise click.ClickException(
-            f"there are no saved errant transactions {unknown[0]!r}: see `kingbus source errant list`"
-        )
-    chosen = [*dict.fromkeys(file_ids)] or [name for name, dismissed in known.items() if not dismissed]
+        problem = Message(f"there are no saved errant transactions {unknown[0]!r}: see ", suggest("source errant list"))
+        raise click.ClickException(printable(problem))
+    if dismiss_all:
+        chosen = [name for name, dismissed in known.items() if not dismissed]
+    else:
+        chosen = list(dict.fromkeys(file_ids))  # each only once
     for file_id in chosen:
         client.dismiss_errant(file_id)
     print_result({"dismissed": chosen}, form, f"Dismissed {text(', '.join(chosen) or 'nothing')}.")

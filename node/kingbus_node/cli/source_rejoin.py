@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -81,32 +80,16 @@ def rejoin_source(
     """
     if rewind and rebuild:
         raise click.UsageError("give --rewind or --rebuild, not both")
-    if fill.discard_unlogged and not rebuild:
-        raise click.UsageError("--discard-unlogged needs --rebuild")
-    shared = FillOptions(
-        source_defaults_file=fill.source_defaults_file, accept_differences=fill.accept_differences, nodes=fill.nodes
-    )
-    if not rebuild and fill != shared:
-        raise click.UsageError("the options that choose a copy, such as --from and --backup, need --rebuild")
+    if not rebuild:
+        _refuse_options_of_rebuild(fill)
     if (user is None) != (password_file is None):
         raise click.UsageError("--user and --password-file need each other: give both, or neither")
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     if rewind or rebuild:
-        with needs_node_extra():
-            from kingbus_node.jobs.copies.inputs import read_account
-            from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
-        address = ServerAddress().convert(server, None, None)
-        started = time.monotonic()
-        with job.running(address) as context:
-            account = None if user is None or password_file is None else read_account(user, password_file)
-            outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))
-        print_data(_as_json(address, outcome, time.monotonic() - started), form)
-        exit_if_refused(outcome)
-        if form == "table" and not job.dry_run:
-            click.echo(printable(outcome.describe(address)))
+        _rewind_or_rebuild(job, form, server, save_dir or Path(), user, password_file, fill, rebuild=rebuild)
         return
-    if job.dry_run or job.defaults_file or save_dir or user or shared != FillOptions():
+    if job.dry_run or job.defaults_file or save_dir or user or fill != FillOptions():
         raise click.UsageError(
             "--dry-run, --defaults-file, --source-defaults-file, --accept-differences, --save-dir, --user and --node "
             "need --rewind or --rebuild"
@@ -116,12 +99,55 @@ def rejoin_source(
     click.echo(f"{server} is now a replica of the cluster.", err=True)
 
 
+def _refuse_options_of_rebuild(fill: FillOptions) -> None:
+    """Raise UsageError for any of the `fill` options that only --rebuild takes."""
+    if fill.discard_unlogged:
+        raise click.UsageError("--discard-unlogged needs --rebuild")
+    also_for_rewind = FillOptions(
+        source_defaults_file=fill.source_defaults_file, accept_differences=fill.accept_differences, nodes=fill.nodes
+    )
+    if fill != also_for_rewind:
+        raise click.UsageError("the options that choose a copy, such as --from and --backup, need --rebuild")
+
+
+def _rewind_or_rebuild(
+    job: JobOptions,
+    form: Format,
+    server: str,
+    save_dir: Path,
+    user: str | None,
+    password_file: Path | None,
+    fill: FillOptions,
+    *,
+    rebuild: bool,
+) -> None:
+    """Run the job that logs in to the server, and print its outcome."""
+    with needs_node_extra():
+        from kingbus_node.jobs.copies.inputs import read_account
+        from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
+    address = ServerAddress().convert(server, None, None)
+    started = time.monotonic()
+    with job.running(address) as context:
+        account = None if user is None or password_file is None else read_account(user, password_file)
+        outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir, rebuild))
+    print_data(_as_json(address, outcome, time.monotonic() - started), form)
+    exit_if_refused(outcome)
+    if form == "table" and not job.dry_run:
+        click.echo(printable(outcome.describe(address)))
+
+
 def exit_if_refused(outcome: RejoinOutcome) -> None:
+    """If the server could not be rewound, print why as an error, and exit with `EXIT_CANNOT_REWIND`."""
     if outcome.refusal is not None:
-        click.ClickException(printable(str(outcome.refusal))).show()
+        click.ClickException(printable(outcome.refusal)).show()
         raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
 
 
 def _as_json(server: Address, outcome: RejoinOutcome, seconds: float) -> dict[str, object]:
-    fields = {"reason": outcome.refusal and outcome.refusal.obstacle.value, "seconds": round(seconds, 3)}
-    return {"server": str(server), **asdict(outcome.result), **outcome.report.to_json(), **fields}
+    return {
+        "server": str(server),
+        **outcome.result.to_json(),
+        **outcome.report.to_json(),
+        "reason": None if outcome.refusal is None else str(outcome.refusal.code),
+        "seconds": round(seconds, 3),
+    }

@@ -19,13 +19,19 @@ class Doubt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AffectedTables:
-    """`names` is None for all of them. Without a `doubt`, the undo has checked every row that it knows to matter."""
+    """The tables that an undo has changed, or may have left wrong.
+
+    :ivar names: their names; None for all of the server's tables
+    :ivar doubt: why only a comparison can prove the undo. Without one, the undo has checked every row that it knows to
+        matter
+    """
 
     names: frozenset[TableName] | None = frozenset()
     doubt: Doubt | None = None
 
     @classmethod
     def everything(cls, obstacle: Obstacle, text: str) -> Self:
+        """Return all tables, with the doubt that is the reason for comparing them all."""
         return cls(None, Doubt(obstacle, text))
 
     @property
@@ -39,13 +45,16 @@ class AffectedTables:
     def describe(self) -> str:
         if self.names is None:
             return "all tables"
-        return str(*self.names) if len(self.names) == 1 else f"{len(self.names):,} tables"
+        if len(self.names) == 1:
+            (name,) = self.names
+            return str(name)
+        return f"{len(self.names):,} tables"
 
     def to_json(self) -> dict[str, Any]:
         """Return the form in which the journal stores it."""
         return {
             "tables": None if self.names is None else sorted(map(list, self.names)),
-            "doubt": self.doubt and [self.doubt.obstacle.value, self.doubt.text],
+            "doubt": None if self.doubt is None else [self.doubt.obstacle.value, self.doubt.text],
         }
 
     @classmethod

@@ -72,11 +72,14 @@ class _CoreClient:
         return LogState.from_json(self._core.call(_CALL_TIMEOUT, RewindRequests.state))
 
     def keep(self, path: Path, result: RejoinResult) -> str:
+        """Have the cluster keep the file with the errant transactions, and return the command that fetches it."""
         file_id = self._core.call(_CALL_TIMEOUT, RewindRequests.keep, path, result.errant_gtids, result.transactions)
-        return str(suggest("source errant fetch", file_id))
+        return str(suggest("source errant fetch", file_id))  # it is stored in the server's journal
 
 
 class _LogObserver(Observer):
+    """Writes the steps and notes of a rewind to the node's log."""
+
     def __init__(self, task: RewindTask) -> None:
         super().__init__()
         self._server = task.server
@@ -89,7 +92,7 @@ class _LogObserver(Observer):
 
 
 class RewindChild:
-    """The process's `Child`."""
+    """The child process that rewinds one server. It answers the core process, while a thread does the work."""
 
     def __init__(self, task: RewindTask, core: ControlSocket) -> None:
         self._task = task
@@ -120,6 +123,7 @@ class RewindChild:
         self.stop()
 
     def _work(self) -> None:
+        """Try the rewind once, report the result to the core process, and end this process."""
         try:
             try:
                 failure = self._attempt()
@@ -132,6 +136,10 @@ class RewindChild:
             self.stop()
 
     def _attempt(self) -> RejoinDecision | None:
+        """Rewind the server. Return None if it has rejoined, or else the decision that the cluster is to record.
+
+        That decision is stored in the cluster's log, so its reason and its advice are plain text.
+        """
         task = self._task
         login = replace(Login.of_node(self._task.admin), tag=self._task.tag)
         with contextlib.closing(DbaSession(login, task.server, _LogObserver(task), job=Job.INSPECT)) as session:
@@ -180,7 +188,8 @@ def is_passing(refusal: CannotUndoError) -> bool:
 
 
 def _refused(server: ReturningServer, refusal: CannotUndoError) -> RejoinDecision:
-    return RejoinDecision(RejoinState.REFUSED, str(refusal), rebuild_advice(refusal, server.address, server.cluster))
+    advice = rebuild_advice(refusal, server.address, server.cluster)
+    return RejoinDecision(RejoinState.REFUSED, str(refusal), str(advice))
 
 
 def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
@@ -189,10 +198,10 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
     if server.status.is_drained:
         return RejoinDecision(RejoinState.WAITING, "it is drained", "Restart it")
     command = unfinished_command(session)
-    if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).has_copy(""):
-        command = Command.REBUILD
-    if command not in (None, Command.REWIND):
-        return RejoinDecision(RejoinState.REFUSED, f"`kingbus {command}` has not finished on it", "Run that again")
+    if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).is_rebuilt:
+        command = Command.REBUILD  # after its copy, a rebuild keeps the same record as a rewind
+    if command is not None and command is not Command.REWIND:
+        return RejoinDecision(RejoinState.REFUSED, f"{command.suggestion} has not finished on it", "Run that again")
     if Mark.DIFFERS in server.status.marks:  # the refusal of a command, or one that a leader had no time to record
         return _refused(
             server, CannotUndoError("a comparison has found that it differs from the source", Obstacle.DIFFERS)

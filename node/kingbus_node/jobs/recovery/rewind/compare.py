@@ -43,6 +43,7 @@ class ChangedRows:
         return True
 
     def _take(self, values: Mapping[int, bytes | None]) -> bytes:
+        """Remember the key of a row image, and return the digest of all its values."""
         forms = {field.position: field.form(values[field.position]) for field in self.table.fields}
         self._keys.add(tuple(forms[field.position] for field in self.table.key))
         return _digest(tuple(forms.values()))
@@ -57,6 +58,7 @@ class ChangedRows:
 
 @contextmanager
 def _reading_keys_exactly(session: DbaSession) -> Iterator[None]:
+    """Give the session the time zone and the sql_mode in which a key's value is read as it was logged."""
     ((zone, mode),) = session.query("SELECT @@SESSION.time_zone, @@SESSION.sql_mode")
     session.connection.run([EXACT_SESSION])
     try:

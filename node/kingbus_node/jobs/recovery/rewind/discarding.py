@@ -43,6 +43,7 @@ from kingbus_node.jobs.recovery.search.model import Criteria
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words
 
 _Contents: TypeAlias = Mapping[str, Collection[TableName]]  # the tables and views of each database
@@ -74,15 +75,16 @@ class DiscardedData:
         # In this order, a table that the source drops meanwhile is dropped by a transaction beyond these GTIDs.
         self._gtids = read_gtids(session)
         self._own = _read_contents(session)
-        kept, self._source_error = self._read_source()
+        on_source, self._source_error = self._read_source()
         cluster.refresh()
-        self._databases = [name for name in self._own if name not in kept]
+        # The databases and the tables that only this server has:
+        self._databases = [name for name in self._own if name not in on_source]
         self._tables = sorted(
-            table for name, tables in self._own.items() for table in tables if table not in kept.get(name, ())
+            table for name, tables in self._own.items() for table in tables if table not in on_source.get(name, ())
         )
 
-    def _read_source(self) -> tuple[_Contents, str]:
-        """Return the contents of the source, or else of the donor. If neither can be read, return the reason."""
+    def _read_source(self) -> tuple[_Contents, Text]:
+        """Return the contents of the source, or else of the donor. If neither can be read, return none, and why."""
         problems = []
         for address in dict.fromkeys(filter(None, (self._cluster.source, self._options.donor))):
             try:
@@ -91,7 +93,7 @@ class DiscardedData:
                         check_identity(other.connection, self._cluster.source_identity.key)
                     return _read_contents(other), ""
             except (ServerError, OperationError) as error:
-                problems.append(str(error))
+                problems.append(Message(error))
         return {}, problems[0]
 
     def announce(self) -> None:
@@ -101,7 +103,9 @@ class DiscardedData:
         if not (self._databases or self._tables):
             return
         if self._source_error:
-            note(f"The source cannot be read ({self._source_error}), so these may exist only on {address}:")
+            note(
+                Message("The source cannot be read (", self._source_error, f"), so these may exist only on {address}:")
+            )
         else:
             note(f"The source lacks these, which will be deleted from {address}:")
         for name in self._databases:
@@ -132,7 +136,10 @@ class DiscardedData:
         raise OperationError(self._refusal(sign, {table.database for table in unexplained}), Reason.NOT_EMPTY)
 
     def _was_source(self) -> bool:
-        """Go by the address too: ``candidates add`` asks the user to give a former source another identity."""
+        """Return whether the server, or another at its address, was once the source.
+
+        The address counts too, because ``candidates add`` asks the user to give a former source another identity.
+        """
         addresses = {known.address for known in self._cluster.state.metadata.known_sources.values()}
         return self._cluster.was_source(read_identity(self._session)) or str(self._session.address) in addresses
 
@@ -146,6 +153,7 @@ class DiscardedData:
             return str(name).lower() if ignores_case else str(name)
 
         def without(tables: Iterable[TableName], explained: Iterable[TableName]) -> list[TableName]:
+            """Leave out each table that is `explained`, or whose whole database is."""
             keys = set(map(key, explained))
             return [table for table in tables if keys.isdisjoint((key(table), key(table._replace(table=None))))]
 
@@ -156,6 +164,10 @@ class DiscardedData:
         return without(left, _changed_since(self._gtids, self._cluster, self._session))
 
     def _refusal(self, sign: str, suspects: Collection[str | None]) -> str:
+        """Return the text of the refusal, with the commands that save the data.
+
+        `sign` says why the data may be unlogged, and `suspects` are the databases that have unexplained tables.
+        """
         address = self._session.address
         name = re.sub(r"[^\w.]+", "-", str(address), flags=re.ASCII)
         lines = [f"{address} may hold data that is in no binlog: {sign}. Nothing was deleted."]
@@ -172,13 +184,21 @@ class DiscardedData:
     def _dump(self, databases: Sequence[str]) -> str:
         """Return the shell command for a dump whose load enters the binlog."""
         session = self._session
-        program, *options = ["mariadb-dump"] if session.dialect.is_mariadb else ["mysqldump", "--set-gtid-purged=OFF"]
+        if session.dialect.is_mariadb:
+            program = "mariadb-dump"
+            options = []
+        else:
+            program = "mysqldump"
+            options = ["--set-gtid-purged=OFF"]
         options += ["--single-transaction", "--routines", "--events", "--hex-blob", "--databases", "--", *databases]
         return f"{self._client(program, session.login, session.address)} {shell_words(*options)}"
 
     def _client(self, program: str, login: Login, server: Address) -> str:
+        """Return the start of a shell command that runs a client program with a login, on the user's machine."""
         if self._context.is_remote or login.file is None or not login.file.is_file():
-            account = [f"--user={login.user}", *(["--password"] if login.password else [])]
+            account = [f"--user={login.user}"]
+            if login.password:
+                account.append("--password")  # which makes the program ask for it
         else:
             account = [f"--defaults-file={login.file}"]
         return shell_words(program, *account, "--protocol=tcp", f"--host={server.host}", f"--port={server.port}")
@@ -195,7 +215,7 @@ def _changed_since(gtids: ServerGtids, cluster: ClusterView, session: DbaSession
     changed: set[TableName] = set()
 
     def watch(statement: Statement, name: str, start: FilePosition) -> None:
-        has_gtid = name != str(start)
+        has_gtid = name != str(start)  # a transaction without a GTID is named by its position
         if has_gtid and gtids.lacks(executed_from_json(cluster.flavor, name)):
             changed.update(change.table for change in changed_tables(statement) if change.table.table)
             if removal := read_removal(statement):

@@ -49,6 +49,7 @@ from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.files import whole_file
 
 _CHUNK: Final = 1 << 20
+_OFFSET_LIMIT: Final = 1 << 32  # a request for a binlog has four bytes for its offset
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,8 @@ def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, loca
         try:
             transactions = read_transactions(_chunks(spool))
         except BinlogError as error:
-            transactions, problem = [], _unreadable(session, error)
+            transactions = []
+            problem = _unreadable(session, error)
         are_last = not any(transaction.may_change_data for transaction in transactions[: reader.followed])
         yield Errant(spool, transactions, problem, are_last)
 
@@ -105,10 +107,12 @@ def _unreadable(session: DbaSession, error: Exception) -> CannotUndoError:
 
 @dataclass(frozen=True, slots=True)
 class _File:
+    """One of the server's binlog files."""
+
     name: str
     size: int
     before: ExecutedSet  # the server's GTIDs at its start
-    after: ExecutedSet
+    after: ExecutedSet  # and at its end
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +148,7 @@ class _Reader:
         self._last: ExecutedSet | None = None  # the GTID of the last whole transaction in the current file
 
     def read(self, locate: Locate) -> None:
-        """Raises CannotUndoError, after it has copied as much as it can."""
+        """Copy the errant transactions. If some cannot be read, copy as many as can, and raise CannotUndoError."""
         try:
             files = self._files()
             if not self._read_from_hint(files, locate):
@@ -160,6 +164,7 @@ class _Reader:
 
     @property
     def _is_followed(self) -> bool:
+        """Whether a transaction that is not errant has been seen after all those that were copied so far."""
         return 0 < self._copied == self.followed
 
     def _is_wanted(self, gtid: ExecutedSet) -> bool:
@@ -167,6 +172,7 @@ class _Reader:
         return bool(self._log.errant(gtid)) and self._status.gtids.executed.covers(gtid)
 
     def _has_all(self) -> bool:
+        """Return whether every errant transaction has been copied."""
         return is_same(self._log.errant(self._found), self._wanted)
 
     def _files(self) -> list[_File]:
@@ -186,21 +192,31 @@ class _Reader:
         if not gtid:
             return False
         _, is_in = parse_single_gtid(self._session.dialect.flavor, gtid)
-        found = None if is_in(files[0].before) or not is_in(files[0].after) else locate(gtid)
-        if found is None or not FIRST_POSITION < found[1] < min(files[0].size, 1 << 32):
+        first = files[0]
+        if is_in(first.before) or not is_in(first.after):  # it is in another file
+            return False
+        found = locate(gtid)
+        if found is None:
+            return False
+        _, offset = found
+        if not FIRST_POSITION < offset < min(first.size, _OFFSET_LIMIT):
             return False
         with contextlib.suppress(BinlogError, DumpError):  # the cluster may have got it from another server
-            self._read_files(files, found[1], gtid)
+            self._read_files(files, offset, gtid)
             if self._has_all():
                 return True
+        # Forget what was copied, so that the caller can start again at the beginning of the file.
         self._found = executed_set(self._session.dialect.flavor)
-        self._whole = self._copied = self.followed = 0
+        self._whole = 0
+        self._copied = 0
+        self.followed = 0
         self._drop_open_transaction()
         return False
 
     def _read_files(self, files: list[_File], position: int, expected: str = "") -> None:
         """Read `files`, the first from `position`, where the transaction `expected` must begin."""
         for file in files:
+            # A file without errant transactions is read only to learn whether another transaction follows them.
             if not self._is_followed or not is_same(self._log.errant(file.after), self._log.errant(file.before)):
                 try:
                     self._read_file(file, position, expected)
@@ -227,10 +243,12 @@ class _Reader:
         )
 
     def _drop_open_transaction(self) -> None:
+        """Cut the spool back to the end of its last whole transaction."""
         self._spool.truncate(self._whole)
         self._spool.seek(self._whole)
 
     def _read_file(self, file: _File, position: int, expected: str) -> None:
+        """Copy a file's errant transactions from `position` on. Raises BinlogError unless `expected` begins there."""
         tracker = TransactionTracker(self._session.dialect.flavor)
         is_errant = False
         done = position
@@ -253,7 +271,11 @@ class _Reader:
                     self._session.observer.progress(f"Read {file.name}", min(done, file.size), file.size)
 
     def _copy(self, block: _Block, bounds: Boundaries, *, is_errant: bool) -> bool:
-        """Copy a block's errant transactions. `is_errant`, and the result, are about the one that is open."""
+        """Copy a block's errant transactions.
+
+        A transaction can span blocks. `is_errant` says whether the one that began before this block is errant, and the
+        result says the same of the one that goes on after it.
+        """
         count = len(bounds)
         if count:
             self._last = self._gtids(bounds, count - 1)
@@ -278,6 +300,7 @@ class _Reader:
         return is_errant
 
     def _gtids(self, bounds: Boundaries, number: int) -> ExecutedSet:
+        """Return the GTID of the transaction with this number in a block, as a set."""
         gtids = executed_set(self._session.dialect.flavor)
         gtids.apply_delta(bounds.delta(number, number + 1))
         return gtids

@@ -41,7 +41,7 @@ class Joiner:
         self._cluster = server.cluster
         self._observer = server.session.observer
         self._address = server.address
-        self.lag = 0.0  # see `catch_up`
+        self.lag = 0.0  # after `join`: 0 if the server has caught up, or else the seconds by which it stays behind
         if account is not None:
             check_account(self._session, self._cluster, account)
 
@@ -76,14 +76,16 @@ class Joiner:
             self.require_account()
 
     def _check_lost_writes(self, lost: ExecutedSet, phase: RejoinPhase) -> None:
-        """Raise CannotUndoError unless the server's data is from just before the `lost` transactions."""
+        """Raise CannotUndoError unless the server's data is from just before the `lost` transactions.
+
+        It has written those itself, as the source, and the cluster has them, but a crash has lost them on the server.
+        """
         server = self._server
         session = self._session
         status = self._server.status
         is_untouched = phase is RejoinPhase.NOT_STARTED  # later on, an earlier run has checked it or replaced its data
-        if status.upstream is not None or (
-            is_untouched and server.log.may_have_skipped(status.gtids, lost, self._leader.locate)
-        ):
+        is_replica = status.upstream is not None  # and a replica skips the transactions with its own server_id
+        if is_replica or (is_untouched and server.log.may_have_skipped(status.gtids, lost, self._leader.locate)):
             raise CannotUndoError(
                 f"{self._address} lacks transactions with its own server_id, and may have replicated past them: "
                 f"{lost.to_json()}",
@@ -139,6 +141,7 @@ class Joiner:
         session.perform(self._hand_over, self._server.managed.unfence)
 
     def _set_gtids(self, kept: ServerGtids, progress: RejoinProgress) -> RejoinProgress:
+        """Replace the server's GTIDs with those that describe its data, and record that in the same batch."""
         dialect = self._session.dialect
         progress = progress.with_gtids()
         self._observer.step(f"Set the GTIDs of {self._address}, which deletes its binlogs")
@@ -152,6 +155,7 @@ class Joiner:
         return progress
 
     def _change_server_id(self, progress: RejoinProgress) -> RejoinProgress:
+        """Give the server an unused server_id, so that it applies the transactions that it once wrote itself."""
         server = self._server
         session = self._session
         if progress.phase is RejoinPhase.NOT_STARTED:
@@ -164,6 +168,7 @@ class Joiner:
         return progress
 
     def _attach(self) -> None:
+        """Start replication from the cluster, with the user's account, or else through the leader."""
         session = self._session
         managed = self._server.managed
         if self._account is None:
@@ -182,6 +187,7 @@ class Joiner:
         self._session.run(*self._server.check.statements)
 
     def _restore_server_id(self, progress: RejoinProgress) -> None:
+        """Give a server that cannot persist settings its own server_id again, as its next restart would."""
         session = self._session
         managed = self._server.managed
         record = progress.record

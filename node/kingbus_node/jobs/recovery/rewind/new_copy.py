@@ -21,6 +21,7 @@ from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 
 
 class NewCopy:
@@ -32,7 +33,7 @@ class NewCopy:
         self._options = options
         self._session = server.session
         self._cluster = server.cluster
-        self.origin = str(options.backup or options.donor or "")  # '' for any
+        self.origin = str(options.backup or options.donor or "")  # the backup or server that the user has named, or ''
         self.report = FillReport()
 
     def confirm(self, saved: Iterable[Transaction] = (), *, has_own_data: bool) -> None:
@@ -49,16 +50,19 @@ class NewCopy:
         self._session.tick()
 
     def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
-        """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
-        copy, which a dry run does not know.
+        """Check that a copy can be loaded, call `before_changes`, and replace the server's data.
+
+        Return the GTIDs of the copy; None in a dry run, which does not know them.
         """
         position = self._replica().rebuild(before_changes)
+        if position is None:
+            return None
         file = self._options.source_defaults_file
-        if position is not None and file is not None:
+        if file is not None:
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()
         # A clone of a running server is new, and has yet to be compared with its donor.
-        if position is not None and FillReport.read(self._session).proof is not Proof.CLONED:
+        if FillReport.read(self._session).proof is not Proof.CLONED:
             adopt_source_passwords(
                 self._session, self._session.login, self._cluster.source, self._server.check.accounts
             )
@@ -98,6 +102,9 @@ def adopt_source_passwords(session: DbaSession, login: Login, source: Address, u
             run_while_read_only(session, *allowing_hashes(session.variables(), statements))
     except ServerError as error:  # most copies have the right passwords
         session.observer.note(
-            f"Warning: the nodes' passwords on {session.address} may be out of date ({error}). If the leader cannot "
-            "log in there, run this again with --user and --password-file."
+            Message(
+                f"Warning: the nodes' passwords on {session.address} may be out of date (",
+                error,
+                "). If the leader cannot log in there, run this again with --user and --password-file.",
+            )
         )

@@ -2,30 +2,47 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field, replace
-from enum import Enum, auto
-from typing import Any, Literal, Self
+from dataclasses import dataclass, field, replace
+from enum import Enum, StrEnum, auto
+from typing import Any, Self
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.jobs.copies.journal import Command, CommandRecord
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.util.typed_json import encode
+
+
+class Action(StrEnum):
+    """The outcomes of the command. The values are stored, and appear in its JSON output."""
+
+    REJOINED = auto()  # the server had no errant transactions
+    REWOUND = auto()
+    REBUILT = auto()
+    REFUSED = auto()  # it cannot be rewound, or differs from the source after the undo
 
 
 @dataclass(slots=True)
 class RejoinResult:
-    """The command's findings and its action. The field names are those of its JSON output."""
+    """The command's findings and its action. The field names are stored, and are those of its JSON output."""
 
-    action: Literal["rejoined", "rewound", "rebuilt", "refused"] = "rejoined"
+    action: Action = Action.REJOINED
     errant_gtids: str = ""
-    transactions: int = 0
-    saved_to: str | None = None
+    transactions: int = 0  # the number of errant ones
+    saved_to: str | None = None  # the file with those, or the command that fetches it
+
+    def __post_init__(self) -> None:
+        self.action = Action(self.action)  # a stored result has only its value
+
+    def to_json(self) -> dict[str, Any]:
+        fields: dict[str, Any] = encode(self)
+        return fields
 
     @property
     def where_saved(self) -> str:
-        """A sentence with a leading space, or ''."""
-        return "" if self.saved_to is None else f" Its errant transactions are in {self.saved_to}."
+        """The sentence that says where the errant transactions are, or '' if none were saved."""
+        return "" if self.saved_to is None else f"Its errant transactions are in {self.saved_to}."
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,14 +50,14 @@ class RejoinRecord(CommandRecord):
     """The journal of a server after an undo or a copy. The field names are stored."""
 
     command: Command = Command.REWIND  # also after a rebuild's copy, since the remaining steps are the same
-    before: str = ""  # the GTIDs with the errant ones
+    before: str = ""  # the GTIDs that it had, with the errant ones
     executed: str | None = None  # the GTIDs that it is to have; None once it has them
     position: str = ""  # MariaDB's gtid_slave_pos for those
     server_id: str = ""  # its own, if it has been given `other_id`
-    other_id: str = ""
+    other_id: str = ""  # the server_id with which it does not skip those of its own transactions that it lacks
     origin: str = ""  # the server or backup that a rebuild was told to copy
     affected: dict[str, Any] | None = None  # `AffectedTables`; releases that compared nothing store none
-    result: dict[str, Any] = field(default_factory=lambda: asdict(RejoinResult()))
+    result: dict[str, Any] = field(default_factory=lambda: RejoinResult().to_json())
 
 
 class RejoinPhase(Enum):
@@ -52,9 +69,20 @@ class RejoinPhase(Enum):
     JOINING = auto()  # its data and its GTIDs are right; it has yet to catch up, and to be compared
 
 
+class RewindStart(Enum):
+    """The step with which a run of ``--rewind`` begins."""
+
+    RESUME = auto()  # an interrupted run has made the data right, so go on from its record
+    UNDO = auto()  # the server has errant transactions, which may be new since an interrupted run
+    JOIN = auto()  # it has nothing to undo, and no run was interrupted
+
+
 @dataclass(frozen=True, slots=True)
 class RejoinProgress:
-    """The phase, and the record, which is blank before SETTING_GTIDS. The `with_` methods only compute the next one."""
+    """The phase that a server has reached, and its record, which is blank before SETTING_GTIDS.
+
+    Each `with_` method returns the progress after one more step. The caller saves its record.
+    """
 
     phase: RejoinPhase
     record: RejoinRecord
@@ -65,7 +93,16 @@ class RejoinProgress:
         if record is None:
             phase = RejoinPhase.COPYING if unfinished is Command.REBUILD else RejoinPhase.NOT_STARTED
             return cls(phase, RejoinRecord())
-        return cls(RejoinPhase.JOINING if record.executed is None else RejoinPhase.SETTING_GTIDS, record)
+        phase = RejoinPhase.JOINING if record.executed is None else RejoinPhase.SETTING_GTIDS
+        return cls(phase, record)
+
+    def rewind_start(self, *, has_errant: bool) -> RewindStart:
+        """Return the step with which a rewind begins, on a server that now has errant GTIDs or has none."""
+        if self.phase is RejoinPhase.SETTING_GTIDS:  # it may still have the GTIDs of the undone transactions
+            return RewindStart.RESUME
+        if has_errant:
+            return RewindStart.UNDO
+        return RewindStart.RESUME if self.phase is RejoinPhase.JOINING else RewindStart.JOIN
 
     @property
     def result(self) -> RejoinResult:
@@ -76,11 +113,18 @@ class RejoinProgress:
         """The tables that await their comparison with the source."""
         if self.record.affected is not None:
             return AffectedTables.from_json(self.record.affected)
-        return AffectedTables(None) if self.result.action == "rewound" else AffectedTables()
+        if self.result.action is Action.REWOUND:  # by a release that recorded no tables, so any may be wrong
+            return AffectedTables(None)
+        return AffectedTables()
+
+    @property
+    def is_rebuilt(self) -> bool:
+        """Whether a rebuild has loaded a whole copy."""
+        return self.result.action is Action.REBUILT
 
     def has_copy(self, origin: str) -> bool:
-        """Return whether a rebuild has loaded a whole copy of `origin`; '' stands for any."""
-        return self.result.action == "rebuilt" and origin in ("", self.record.origin)
+        """Return whether a rebuild has loaded a whole copy of `origin`, a server or a backup; '' stands for any."""
+        return self.is_rebuilt and origin in ("", self.record.origin)
 
     def own_identity(self, current: ServerIdentity) -> ServerIdentity:
         """Return the server's identity with the server_id that it had before it was given another."""
@@ -91,25 +135,25 @@ class RejoinProgress:
         return self.record.other_id == str(current.server_id)
 
     def with_affected(self, affected: AffectedTables) -> Self:
-        """More tables are to be compared, beside those of an earlier undo."""
+        """Add tables that are to be compared to those of an earlier undo."""
         return replace(self, record=replace(self.record, affected=(self.affected | affected).to_json()))
 
     def with_data(self, before: ExecutedSet, kept: ServerGtids, result: RejoinResult) -> Self:
-        """The data has become that of the GTIDs `kept`, while the server still has the GTIDs `before`."""
+        """Record that the data has become that of the GTIDs `kept`, while the server still has the GTIDs `before`."""
         return self.of(
             replace(
                 self.record,
                 before=before.to_json(),
                 executed=kept.executed.to_json(),
                 position=str(kept.applied),
-                result=asdict(result),
+                result=result.to_json(),
             )
         )
 
     def with_gtids(self) -> Self:
-        """The server has got the GTIDs of its data."""
+        """Record that the server has got the GTIDs of its data."""
         return self.of(replace(self.record, executed=None))
 
     def with_other_id(self, current: ServerIdentity, other_id: str) -> Self:
-        """The server gets another server_id."""
+        """Record that the server gets another server_id, and remember its own."""
         return self.of(replace(self.record, server_id=str(self.own_identity(current).server_id), other_id=other_id))

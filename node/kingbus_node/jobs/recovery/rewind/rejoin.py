@@ -23,42 +23,54 @@ from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.rewind.new_copy import NewCopy
-from kingbus_node.jobs.recovery.rewind.progress import RejoinResult
+from kingbus_node.jobs.recovery.rewind.progress import Action, RejoinResult
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Problem, Text
 
 _FENCING_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class RejoinRequest:
+    """The server that is to rejoin, and whether it is rewound or rebuilt."""
+
     server: Address
-    fill: FillOptions
-    account: ReplicationAccount | None = None  # by default, the leader chooses one
-    save_dir: Path = Path()
+    fill: FillOptions  # a rewind uses only the source's login, the nodes and `accept_differences`
+    account: ReplicationAccount | None = None  # with which it replicates; by default, the leader chooses one
+    save_dir: Path = Path()  # for the file with its errant transactions
     rebuild: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class RejoinOutcome:
-    result: RejoinResult
-    report: FillReport
-    marks: tuple[Mark, ...] = ()
-    refusal: CannotUndoError | None = None  # why the server cannot be rewound, and what to do instead
-    lag: float = 0.0  # see `catch_up`
+    """The end of a rewind or a rebuild."""
 
-    def describe(self, server: Address) -> str:
+    result: RejoinResult
+    report: FillReport  # on the comparison of the server's data
+    marks: tuple[Mark, ...] = ()  # that still keep the server from being a candidate
+    refusal: Problem | None = None  # why it cannot be rewound, and what to do instead. The code is an `Obstacle`
+    lag: float = 0.0  # 0 if it has caught up, or else the seconds by which it stays behind the source
+
+    def describe(self, server: Address) -> Message:
         """Return what was done, for an outcome without a `refusal`."""
         result = self.result
-        transactions = "transaction" if result.transactions == 1 else "transactions"
-        done = {
-            "rewound": f"Undid {result.transactions:,} {transactions} on {server}. It",
-            "rebuilt": f"Rebuilt {server}. It",
-        }.get(result.action, f"{server} has no errant transactions. It")
-        marked = "".join(f" It is no candidate: it {mark.reason}. {mark.remedy(server)}." for mark in self.marks[:1])
-        return f"{done} is a replica of the cluster, {describe_lag(self.lag)}.{result.where_saved}{marked}"
+        if result.action is Action.REWOUND:
+            transactions = "transaction" if result.transactions == 1 else "transactions"
+            done = f"Undid {result.transactions:,} {transactions} on {server}."
+        elif result.action is Action.REBUILT:
+            done = f"Rebuilt {server}."
+        else:
+            done = f"{server} has no errant transactions."
+        sentences: list[Text] = [done, f"It is a replica of the cluster, {describe_lag(self.lag)}."]
+        if result.where_saved:
+            sentences.append(result.where_saved)
+        if self.marks:
+            gravest = self.marks[0]
+            sentences.append(Message(f"It is no candidate: it {gravest.reason}. ", gravest.remedy(server), "."))
+        return Message.join(" ", sentences)
 
 
 def rejoin_server(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
@@ -66,7 +78,7 @@ def rejoin_server(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
     try:
         return _attempt(context, request)
     except Disconnected as error:  # the leader kills every session when it fences a server
-        context.observer.note(f"Trying once more: {error}.")
+        context.observer.note(Message("Trying once more: ", error, "."))
         context.observer.check_interrupt(_FENCING_SECONDS)
         return _attempt(context, request)
 
@@ -77,29 +89,41 @@ def refuse_if_unjoinable(session: DbaSession, cluster: ClusterView) -> None:
 
 
 def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
+    """Log in to the server, lock it, and rewind or rebuild it."""
     address = request.server
     fill = request.fill
-    logins = read_logins(context, request.fill)
+    logins = read_logins(context, fill)
     job = Job.FILL if request.rebuild else Job.REWIND
     with closing(log_in(logins, address, context.observer, "--source-defaults-file", job)) as session:
         cluster = read_cluster(context.client, fill.nodes)
         server = ReturningServer(session, _LeaderClient(context.client, address), cluster)
-        rejoin = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
+        run = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
         if request.rebuild:
-            copy = NewCopy(context, server, fill)
-            rejoin.rebuild(copy)
-            for line in () if context.dry_run else copy.report.lines():
-                context.observer.note(line)
-            return RejoinOutcome(rejoin.result, copy.report, read_marks(session), lag=rejoin.lag)
-        comparison = SourceComparison(server, logins[-1], accept_differences=fill.accept_differences)
-        try:
-            rejoin.rewind(comparison)
-        except CannotUndoError as error:
-            advice = rebuild_advice(error, address, cluster)
-            message = f"cannot rewind {address}: {error}.{rejoin.result.where_saved} {advice}"
-            refusal = CannotUndoError(message, error.obstacle)
-            return RejoinOutcome(replace(rejoin.result, action="refused"), comparison.report, refusal=refusal)
-        return RejoinOutcome(rejoin.result, comparison.report, read_marks(session), lag=rejoin.lag)
+            return _rebuild(context, run, server, fill)
+        source_login = logins[-1]
+        return _rewind(run, server, SourceComparison(server, source_login, accept_differences=fill.accept_differences))
+
+
+def _rebuild(context: JobContext, run: RejoinRun, server: ReturningServer, fill: FillOptions) -> RejoinOutcome:
+    copy = NewCopy(context, server, fill)
+    run.rebuild(copy)
+    if not context.dry_run:
+        for line in copy.report.lines():
+            context.observer.note(line)
+    return RejoinOutcome(run.result, copy.report, read_marks(server.session), lag=run.lag)
+
+
+def _rewind(run: RejoinRun, server: ReturningServer, comparison: SourceComparison) -> RejoinOutcome:
+    """Rewind the server. A refusal is an outcome too, because the command prints its findings in either case."""
+    try:
+        run.rewind(comparison)
+    except CannotUndoError as error:
+        advice = rebuild_advice(error, server.address, server.cluster)
+        if run.result.where_saved:
+            advice = Message(run.result.where_saved, " ", advice)
+        refusal = Problem(error.obstacle, f"cannot rewind {server.address}", cause=error.problem, advice=advice)
+        return RejoinOutcome(replace(run.result, action=Action.REFUSED), comparison.report, refusal=refusal)
+    return RejoinOutcome(run.result, comparison.report, read_marks(server.session), lag=run.lag)
 
 
 class _LeaderClient:

@@ -34,6 +34,8 @@ from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.05
@@ -61,17 +63,20 @@ class LeaderRequests(Protocol):
 
 
 class ReturningServer:
-    """A managed server other than the source. `status` is as of the last `inspect`, and `check` and `log` are no
-    older. Methods raise ServerError and OperationError.
+    """A server that the cluster manages, other than the source. Methods raise ServerError and OperationError.
+
+    :ivar status: the server's state, as the last `inspect` has polled it
+    :ivar check: the leader's answer about the server, which is no older than `status`
+    :ivar log: the GTIDs of the cluster's log, likewise
     """
 
     def __init__(self, session: DbaSession, leader: LeaderRequests, cluster: ClusterView) -> None:
         """Lock the server, unless it must not be changed."""
         if cluster.by_position:
             raise OperationError(
-                f"the source has no GTIDs, so nothing tells what {session.address} has in common with it. Empty the "
-                f"server, and run `kingbus replicas add`. {HOW_TO_TURN_GTIDS_ON}",
+                f"the source has no GTIDs, so nothing tells what {session.address} has in common with it",
                 Reason.POSITION,
+                advice=Message("Empty the server, and run ", suggest("replicas add"), ". ", HOW_TO_TURN_GTIDS_ON),
             )
         self.session = session
         self.leader = leader
@@ -83,11 +88,12 @@ class ReturningServer:
         if session.job.changes_server:
             remove_filter_probe(session)
         self.inspect()  # any promotion that this misses sees the lock
-        if role := self._role():
-            raise OperationError(f"{self.address} {role}", Reason.IN_USE)
+        if problem := self._why_not_ours():
+            raise OperationError(Message(f"{self.address} ", problem), Reason.IN_USE)
 
     @property
     def managed(self) -> ManagedServer:
+        """The operations that failover has for a server, such as fencing, on this command's session."""
         uuid = self.cluster.state.metadata.cluster_uuid
         identity = ClusterIdentity(self.session.id, self._accounts, uuid, self.cluster.reader_id)
         return managed_server(self.session, identity)
@@ -98,7 +104,8 @@ class ReturningServer:
         for _ in polling(_LOG_WAIT, _POLL_INTERVAL, self.session.tick):
             self.check = self.leader.check(self.status.identity)
             self.cluster.refresh()  # a node that has forwarded the check has caught up with the leader
-            self._accounts, self.log = frozenset(self.check.accounts), LogHistory.of(self.cluster.state)
+            self._accounts = frozenset(self.check.accounts)
+            self.log = LogHistory.of(self.cluster.state)
             if self.cluster.flavor is not self.session.dialect.flavor:
                 raise OperationError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
             if not self._is_ahead():
@@ -115,10 +122,12 @@ class ReturningServer:
 
     @property
     def without_errant(self) -> ServerGtids:
+        """The GTIDs that it would have without its errant transactions."""
         return self.log.compare(self.status.gtids).without_errant()
 
     @property
     def shares_history(self) -> bool:
+        """Whether it has any transaction in common with the cluster."""
         return self.log.compare(self.status.gtids).shares_history()
 
     def _is_ahead(self) -> bool:
@@ -127,36 +136,48 @@ class ReturningServer:
         name = source.server_uuid if self.session.dialect.has_server_uuid else str(source.server_id)
         return bool(self.errant.written_by(name))
 
-    def _role(self) -> str:
+    def _why_not_ours(self) -> Text:
+        """Return why the server may be in other use, or belong to another cluster, to follow its address; or ''."""
         status = self.status
-        gtids = self.status.gtids
-        upstream = self.status.upstream
-        if status.other_readers and not self.session.wait_until(
-            lambda: not self.managed.poll().other_readers, _READER_WAIT
-        ):
+        upstream = status.upstream
+        if status.other_readers and not self._await_no_readers():
             return status.other_readers[0]
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
             return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
         if unfinished_command(self.session) in (Command.REWIND, Command.REBUILD) or is_empty(self.session):
-            return ""
-        if upstream is not None and not gtids.executed and not gtids.applied:
+            return ""  # an earlier run has checked its data, or it has none
+        if problem := self._why_data_not_ours():
+            return problem
+        if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
+            return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
+        return ""
+
+    def _await_no_readers(self) -> bool:
+        """Wait a moment until nobody but the cluster reads the server's binlog, and return whether that is so."""
+        return self.session.wait_until(lambda: not self.managed.poll().other_readers, _READER_WAIT)
+
+    def _why_data_not_ours(self) -> Text:
+        """Return why the server's GTIDs do not show that its data is this cluster's, or ''."""
+        status = self.status
+        gtids = status.gtids
+        if status.upstream is not None and not gtids.executed and not gtids.applied:
             return (
                 "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
                 "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
             )
-        # A source can fail before the cluster has its first transaction.
         imported = read_gtid_purged(self.session)  # a rebuild protects those: see `discarding`
         logged = gtids.executed.beyond(imported) if imported else gtids.executed
-        has_only_own_gtids = logged.writers() | gtids.applied.writers() <= {status.identity.name}
-        if not self.shares_history and not (self.check.was_source and has_only_own_gtids):
-            return (
-                "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
-                f"run {replace_command(self.address)}, which deletes that data"
-            )
-        if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
-            return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
-        return ""
+        writers = logged.writers() | gtids.applied.writers()
+        has_only_own_gtids = writers <= {status.identity.name}
+        # A source can fail before the cluster has its first transaction.
+        if self.shares_history or (self.check.was_source and has_only_own_gtids):
+            return ""
+        return Message(
+            "has data, but none of this cluster's transactions, so it may belong to another. To use it here, run ",
+            replace_command(self.address),
+            ", which deletes that data",
+        )
 
     def _may_be_ours(self, upstream: Upstream) -> bool:
         """Return whether a replica's source is the cluster or one of its sources, or is not known yet."""
@@ -171,15 +192,9 @@ class ReturningServer:
         """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees.
         Raises FencePassed, and leaves semi-sync on, if applications keep using the server.
         """
-        status = self.status
         managed = self.managed
-        if not status.commits_waiting:
-            is_replica = status.upstream is not None and not (status.access.is_fenced and status.semi_sync.is_enabled)
-            if is_replica or not self.check.was_source:
-                return
-            is_closed = status.access.is_fenced and status.access.is_read_only
-            if is_closed and not self._attracts_applications():
-                return
+        if not self._needs_fence():
+            return
         self.session.observer.step(f"Fence {self.address}, and end its commits")
         managed.fence()
         if applications := managed.watch_for_applications():
@@ -194,6 +209,18 @@ class ReturningServer:
         managed.set_read_only()  # waits for the commits
         self.session.after_changes(managed.await_killed)
         self.session.perform(self.inspect, self._assume_settled)
+
+    def _needs_fence(self) -> bool:
+        """Return whether commits are waiting on the server, or it is a former source that clients could write to."""
+        status = self.status
+        if status.commits_waiting:
+            return True
+        is_half_demoted = status.access.is_fenced and status.semi_sync.is_enabled
+        is_replica = status.upstream is not None and not is_half_demoted
+        if is_replica or not self.check.was_source:
+            return False
+        is_closed = status.access.is_fenced and status.access.is_read_only
+        return not is_closed or self._attracts_applications()
 
     def _attracts_applications(self) -> bool:
         """Return whether applications would write to this fenced server during a rewind. To find out, allow what the
@@ -214,6 +241,7 @@ class ReturningServer:
         return False
 
     def _assume_settled(self) -> None:
+        """Make a dry run go on as if `settle` had fenced the server and turned semi-sync off."""
         status = self.status
         self.status = replace(
             status, access=replace(status.access, is_fenced=True), semi_sync=replace(status.semi_sync, is_enabled=False)
@@ -258,7 +286,7 @@ class ReturningServer:
                 if must_fence:
                     managed.unfence()
             except ServerError as error:
-                session.observer.note(f"Replication on {self.address} may still be stopped: {error}.")
+                session.observer.note(Message(f"Replication on {self.address} may still be stopped: ", error, "."))
             raise
 
     def _applying_channel(self) -> ChannelStatus | None:
@@ -273,6 +301,7 @@ class ReturningServer:
             self.managed.reset_replication()
 
     def refuse_if_changed(self) -> None:
+        """Raise OperationError if the server has committed a transaction since the last `inspect`."""
         executed = self.status.gtids.executed
         if self.session.after_changes(lambda: read_gtids(self.session).executed, executed) != executed:
             raise self._written_meanwhile()

@@ -85,7 +85,8 @@ class SourceComparison:
             code, text = status.applier_error
             cause = f"{(channel.worker_error() or text).rstrip('. ')} (error {code})"
             set_mark(self._session, Mark.DIFFERS)
-            self.report.proof, self.report.differences = Proof.DIFFERS, [cause]
+            self.report.proof = Proof.DIFFERS
+            self.report.differences = [cause]
             raise CannotUndoError(
                 f"after the undo, the source's transactions do not fit its rows: {cause}", Obstacle.DIFFERS
             ) from error
@@ -94,12 +95,14 @@ class SourceComparison:
         """Compare the `affected` tables, those that an earlier run could not, and the MEMORY tables, which a restart
         empties. Also raises CannotUndoError.
         """
-        affected |= self._left_over() | self._session.perform(self._memory_tables, AffectedTables)
+        affected |= self._left_over()
+        affected |= self._session.after_changes(self._memory_tables, assumed=AffectedTables())
         if not affected.is_empty:
             self._session.observer.step(f"Compare {affected.describe()} with the source {self._source.address}")
             self._session.after_changes(lambda: self._compare(affected))
 
     def _memory_tables(self) -> AffectedTables:
+        """Open the MEMORY tables on both servers, and return them; none if the source is unavailable."""
         names = open_memory_tables(self._session)
         if not names:
             return AffectedTables()
@@ -112,12 +115,14 @@ class SourceComparison:
         return AffectedTables(names)
 
     def _left_over(self) -> AffectedTables:
+        """Return the tables that an earlier run has marked as not compared. A mark that lists none stands for all."""
         if Mark.NOT_COMPARED not in read_marks(self._session):
             return AffectedTables()
         names = marked_tables(self._session, Mark.NOT_COMPARED)
         return AffectedTables(frozenset(TableName(*name) for name in names) or None)
 
     def _why_unavailable(self) -> str:
+        """Return why this machine cannot read the source, or '' if it can."""
         login, address = self._source
         try:
             with contextlib.closing(DbaSession(login, address, job=Job.VERIFY)) as source:
@@ -127,6 +132,7 @@ class SourceComparison:
         return "" if is_source else f"on this machine, {address} leads to another server than the source"
 
     def _compare(self, affected: AffectedTables) -> None:
+        """Run the comparison, and set or remove the server's marks as the table at the top of this file says."""
         if problem := self._why_unavailable():
             self._leave_uncompared(affected, f"{problem}. {_OTHER_LOGIN}")
             return
@@ -147,8 +153,13 @@ class SourceComparison:
             self._session.observer.note(f"Compared {tables}, and found no difference.")
 
     def _compare_non_transactional(self, affected: AffectedTables) -> list[Difference]:
-        """A statement or a trigger changes such a table before that is logged, and a crash does not take it back."""
-        names = frozenset() if affected.names is None else read_non_transactional_tables(self._session) - affected.names
+        """Compare the other tables of engines without transactions, such as MyISAM, and return their differences.
+
+        A statement or a trigger changes such a table before that is logged, and a crash does not take it back.
+        """
+        if affected.names is None:  # all tables have been compared
+            return []
+        names = read_non_transactional_tables(self._session) - affected.names
         if not names:
             return []
         verdict = self._verdict(names)
@@ -158,6 +169,7 @@ class SourceComparison:
         return verdict.differences
 
     def _verdict(self, names: Collection[TableName] | None) -> Verdict:
+        """Compare some tables with the source's; for None, all tables."""
         session = self._session
         server = Endpoint(session.login, self._address)
         verdict = compare_servers(
@@ -168,6 +180,7 @@ class SourceComparison:
         return verdict
 
     def _mark_different(self, differences: list[Difference]) -> None:
+        """Mark the server as different, and raise CannotUndoError unless the user accepts differences."""
         set_mark(self._session, Mark.DIFFERS, [(one.name.database, one.name.name) for one in differences])
         self.report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
         self.report.proof = Proof.ACCEPTED if self._accepts else Proof.DIFFERS

@@ -40,10 +40,18 @@ from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
 from kingbus_node.jobs.recovery.rewind.errant import Errant, read_errant
 from kingbus_node.jobs.recovery.rewind.joining import Joiner
 from kingbus_node.jobs.recovery.rewind.memory_tables import open_memory_tables
-from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
+from kingbus_node.jobs.recovery.rewind.progress import (
+    Action,
+    RejoinPhase,
+    RejoinProgress,
+    RejoinRecord,
+    RejoinResult,
+    RewindStart,
+)
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.undo import Undo
+from kingbus_node.util.problems import Message
 
 if TYPE_CHECKING:  # the leader's own rewind never fills a server, and need not load the code for it
     from kingbus_node.jobs.recovery.rewind.new_copy import NewCopy
@@ -51,9 +59,18 @@ if TYPE_CHECKING:  # the leader's own rewind never fills a server, and need not 
 _MAX_LISTED: Final = 20
 
 
-def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> str:
+def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> Message:
+    """Return the advice that follows the refusal of a rewind."""
     verb = "Or run" if refusal.has_remedy else "Run"
-    return f"{verb} {cluster.rebuild_command(server)}, which replaces its data"
+    return Message(f"{verb} ", cluster.rebuild_command(server), ", which replaces its data")
+
+
+def _is_among(gtid: str, gtids: ExecutedSet) -> bool:
+    """Return whether a set has a transaction. One without a GTID, given as '', is in no set."""
+    if not gtid:
+        return False
+    _, is_in = parse_single_gtid(gtids.flavor, gtid)
+    return is_in(gtids)
 
 
 class RejoinRun:
@@ -68,7 +85,7 @@ class RejoinRun:
         server: ReturningServer,
         account: ReplicationAccount | None,
         directory: Path,
-        keep: Callable[[Path, RejoinResult], str] = lambda path, _: str(path),
+        keep: Callable[[Path, RejoinResult], str],
     ) -> None:
         self._server = server
         self._joiner = Joiner(server, account)
@@ -81,7 +98,7 @@ class RejoinRun:
 
     @property
     def lag(self) -> float:
-        """The result of `catch_up`, once the server has joined."""
+        """Once the server has joined: 0 if it has caught up, or else the seconds by which it stays behind."""
         return self._joiner.lag
 
     # Rewind
@@ -98,22 +115,29 @@ class RejoinRun:
         if server.status.commits_waiting or server.errant:
             joiner.require_account()
         server.settle()
-        if self._session.perform(lambda: open_memory_tables(self._session), frozenset):
-            server.inspect()
-            if server.errant:
-                joiner.require_account()
-        if progress.phase is RejoinPhase.SETTING_GTIDS or (progress.phase is RejoinPhase.JOINING and not server.errant):
-            self._join_and_compare(self._resume(progress), progress, comparison)
-        elif server.errant:
-            self._rewind_errant(progress, comparison)
-        else:
-            joiner.check_catch_up(server.without_errant, progress)
-            self._join_and_compare(server.without_errant, progress, comparison)
+        self._open_memory_tables()
+        match progress.rewind_start(has_errant=bool(server.errant)):
+            case RewindStart.RESUME:
+                kept = self._resume(progress)
+                self._join_and_compare(kept, progress, comparison)
+            case RewindStart.UNDO:
+                self._rewind_errant(progress, comparison)
+            case RewindStart.JOIN:
+                joiner.check_catch_up(server.without_errant, progress)
+                self._join_and_compare(server.without_errant, progress, comparison)
+
+    def _open_memory_tables(self) -> None:
+        """Make a restarted server log now that its MEMORY tables are empty, which adds errant transactions."""
+        if self._session.after_changes(lambda: open_memory_tables(self._session)):
+            self._server.inspect()
+            if self._server.errant:
+                self._joiner.require_account()
 
     def _rewind_errant(self, progress: RejoinProgress, comparison: SourceComparison) -> None:
+        """Check, save and undo the errant transactions, and then rejoin and compare."""
         server = self._server
         self.result.errant_gtids = server.errant_text
-        if server.status.commits_waiting:
+        if server.status.commits_waiting:  # only in a dry run, in which `settle` has not ended them
             self._observer.note("The real run goes on with what those commits turn out to have changed.")
             return
         with self._list_errant() as errant:
@@ -124,7 +148,7 @@ class RejoinRun:
             undo = Undo.plan(self._session, errant.transactions)
             affected = self._prepare_undo(undo, errant, comparison)
         server.delete_channel()
-        self.result.action = "rewound"
+        self.result.action = Action.REWOUND
         kept = server.without_errant
         progress = progress.with_affected(affected).with_data(server.status.gtids.executed, kept, self.result)
         self._undo(undo, progress.record)
@@ -135,7 +159,10 @@ class RejoinRun:
             self._joiner.join(kept, progress, lambda: comparison.compare(progress.affected))
 
     def _check_undo(self) -> None:
-        names = ["log_replica_updates", "gtid_mode"] if self._session.dialect.has_gtid_mode else ["log_replica_updates"]
+        """Raise CannotUndoError if the server's binlog may lack changes, or it has a prepared XA transaction."""
+        names = ["log_replica_updates"]
+        if self._session.dialect.has_gtid_mode:
+            names.append("gtid_mode")
         variables = read_variables(self._session, names)
         for name in names:
             if variables[name] != "ON":
@@ -170,6 +197,7 @@ class RejoinRun:
         return affected
 
     def _undo(self, undo: Undo, record: RejoinRecord) -> None:
+        """Undo the rows, and save the `record` in the same transaction."""
         server = self._server
         if undo.rows:
             self._observer.step(f"Undo {undo.rows:,} row {'change' if undo.rows == 1 else 'changes'}")
@@ -180,30 +208,45 @@ class RejoinRun:
         try:
             undo.apply(self._session, [record.statement()])
         except CannotUndoError as error:  # a failure, and no refusal: the channel is gone
-            server.write(*(() if had_journal else journal.delete(self._session)))
-            raise OperationError(
-                f"{error}. It has changed since the trial, and no longer replicates. Run the same command again",
-                Reason.IN_USE,
-            ) from error
+            cleanup = () if had_journal else journal.delete(self._session)
+            server.write(*cleanup)  # which also turns super_read_only on again
+            advice = "It has changed since the trial, and no longer replicates. Run the same command again"
+            raise OperationError(Message(error), Reason.IN_USE, advice=advice) from error
         server.refuse_if_changed()
 
     # Rebuild
 
     def rebuild(self, copy: NewCopy) -> None:
-        """Replace the server's data, and rejoin."""
-        server = self._server
+        """Replace the server's data, and rejoin. If an interrupted run has loaded a good copy, go on with that."""
         command = unfinished_command(self._session)
         record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None
         earlier = RejoinProgress.of(record, command)
-        if earlier.has_copy(copy.origin) and not (server.errant or self._has_applier_error() or copy.is_rejected()):
+        if self._can_keep_copy(earlier, copy):
             with contextlib.suppress(CannotUndoError):  # nothing was changed, and a new copy helps
-                self._joiner.join(self._resume(earlier), earlier, copy.compare)
+                kept = self._resume(earlier)
+                self._joiner.join(kept, earlier, copy.compare)
                 return
+        self._rebuild_from_new_copy(earlier, copy)
+
+    def _can_keep_copy(self, earlier: RejoinProgress, copy: NewCopy) -> bool:
+        """Return whether an earlier run has loaded the wanted copy, and nothing has shown since that it is wrong."""
+        if not earlier.has_copy(copy.origin):
+            return False
+        return not (self._server.errant or self._has_applier_error() or copy.is_rejected())
+
+    def _rebuild_from_new_copy(self, earlier: RejoinProgress, copy: NewCopy) -> None:
+        server = self._server
+
+        def before_changes() -> None:
+            if earlier.phase is RejoinPhase.COPYING:  # an earlier run has already taken the server out of use
+                copy.confirm(has_own_data=False)
+            else:
+                self._take_out_of_use(earlier, copy)
+
         self._joiner.require_account()
-        is_vacated = earlier.phase is RejoinPhase.COPYING
-        position = copy.fill(lambda: copy.confirm(has_own_data=False) if is_vacated else self._vacate(earlier, copy))
-        self.result.action = "rebuilt"
-        if position is None:
+        position = copy.fill(before_changes)
+        self.result.action = Action.REBUILT
+        if position is None:  # a dry run, which goes on as if the copy had all of the cluster's transactions
             self._observer.note("If the copy lacks transactions that the server wrote, it now gets another server_id.")
             position = server.cluster.executed
         else:
@@ -220,21 +263,25 @@ class RejoinRun:
         status = ReplicaChannel(self._session, default=True).status()
         return status is not None and bool(status.applier_error.code)
 
-    def _vacate(self, earlier: RejoinProgress, copy: NewCopy) -> None:
-        """Save the errant transactions, and take the server out of use."""
+    def _take_out_of_use(self, earlier: RejoinProgress, copy: NewCopy) -> None:
+        """Ask the user, save the errant transactions, and then fence the server and delete its channel."""
         server = self._server
         server.settle()
         self.result.errant_gtids = server.errant_text
-        is_readable = self.result.errant_gtids and not server.status.commits_waiting  # as in a dry run
-        with self._list_errant() if is_readable else contextlib.nullcontext() as errant:
-            if errant and errant.problem and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
-                self._observer.note(f"Not all of them can be saved: {errant.problem}.")
-            copy.confirm(errant.transactions if errant else (), has_own_data=not earlier.has_copy(""))
-            if errant and errant.transactions:
-                self._save(errant)
+        has_own_data = not earlier.is_rebuilt
+        # Commits can still be waiting in a dry run, and then their transactions cannot be read.
+        if self.result.errant_gtids and not server.status.commits_waiting:
+            with self._list_errant() as errant:
+                if errant.problem is not None and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
+                    self._observer.note(Message("Not all of them can be saved: ", errant.problem, "."))
+                copy.confirm(errant.transactions, has_own_data=has_own_data)
+                if errant.transactions:
+                    self._save(errant)
+        else:
+            copy.confirm(has_own_data=has_own_data)
         server.isolate(fence=True)
         server.end_dumps()
-        if earlier.record.other_id and not self._session.can_persist:
+        if earlier.record.other_id and not self._session.can_persist:  # the new record will not know its own server_id
             change(self._session, {"server_id": earlier.record.server_id})
 
     # Both
@@ -272,10 +319,10 @@ class RejoinRun:
         if not server.status.gtids.executed.covers(before) or not is_same(server.without_errant.executed, kept):
             return False
         with read_errant(self._session, server.status, server.log, server.leader.locate) as errant:
-            gtids = [transaction.gtid for transaction in errant.transactions if transaction.may_change_data]
-            return errant.problem is None and all(
-                gtid and parse_single_gtid(before.flavor, gtid)[1](before) for gtid in gtids
-            )
+            if errant.problem is not None:
+                return False
+            with_changes = (transaction for transaction in errant.transactions if transaction.may_change_data)
+            return all(_is_among(transaction.gtid, before) for transaction in with_changes)
 
     @contextlib.contextmanager
     def _list_errant(self) -> Iterator[Errant]:
@@ -291,6 +338,7 @@ class RejoinRun:
             yield errant
 
     def _save(self, errant: Errant) -> None:
+        """Write the errant transactions to a file. A dry run only announces that."""
         self._session.perform(
             lambda: self._write_file(errant),
             lambda: self._observer.step(f"Save them to a file in {self._directory.absolute()}"),
@@ -301,7 +349,9 @@ class RejoinRun:
             path = errant.save(self._directory, self._address)
         except OSError as error:
             raise OperationError(
-                f"cannot save the errant transactions in {self._directory}: {error}. Choose another with --save-dir"
+                f"cannot save the errant transactions in {self._directory}",
+                cause=error,
+                advice="Choose another with --save-dir",
             ) from error
         self.result.saved_to = self._keep(path, self.result)
         program = self._session.dialect.binlog_program

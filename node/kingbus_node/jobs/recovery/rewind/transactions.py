@@ -28,9 +28,12 @@ def read_transactions(chunks: Iterable[bytes]) -> list[Transaction]:
 
 
 class _MemoryReader(TransactionReader):
+    """Keeps the row changes of all tables in memory, up to the limits, and refuses XA transactions."""
+
     def __init__(self) -> None:
         super().__init__()
-        self._rows = self._bytes = 0
+        self._rows = 0
+        self._bytes = 0
 
     def _wants(self, table: TableName) -> bool:  # noqa: ARG002
         return True

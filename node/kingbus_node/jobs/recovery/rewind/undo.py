@@ -80,6 +80,7 @@ class Undo:
         self._run(session, [*journal, "COMMIT"])
 
     def _run(self, session: DbaSession, ending: Sequence[str]) -> None:
+        """Apply the inverse row events in one transaction, check the rows before and after, and run the `ending`."""
         try:
             # Without autocommit, no statement commits even if the applier has rolled back and hidden its error.
             session.run(*self._opening, "SET SESSION autocommit = 0", "START TRANSACTION")
@@ -94,6 +95,7 @@ class Undo:
         session.run(CLOSING_STATEMENT)
 
     def _check_rows(self, session: DbaSession, *, lock: bool) -> None:
+        """Raise CannotUndoError unless the changed rows are still as the transactions have left them."""
         for rows in self._tables:
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotUndoError(
@@ -114,6 +116,7 @@ class Undo:
             session.after_changes(report)
 
     def _check_result(self, session: DbaSession) -> None:
+        """Raise CannotUndoError unless the rows are now as they were before the transactions."""
         for rows in self._tables:
             if rows.fetch(session, lock=True) != rows.before:
                 raise CannotUndoError(
@@ -143,6 +146,7 @@ def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> l
 
 
 def _keyed_table(session: DbaSession, maps: Mapping[MappedTable, Transaction]) -> MatchedTable:
+    """Read the table that some table maps describe. Raises CannotUndoError if it has no key to find a row by."""
     table = MatchedTable.read(session, maps)
     if not table.key:
         reason = f"changed {table.name}, which has no primary key and no unique key of NOT NULL columns"
@@ -163,7 +167,8 @@ def _affected_by_changes(
             if table.depends_on_time_zone and change.before is not None:
                 text = f"a stored generated column of {table.name} depends on the time zone of its writer"
                 doubt = doubt or Doubt(Obstacle.GENERATED_COLUMN, text)
-            for cascade in cascades[table.name] if change.hides_cascades else ():
+            unlogged_cascades = cascades[table.name] if change.hides_cascades else ()
+            for cascade in unlogged_cascades:
                 if cascade.child not in children and cascade.acts_on(change):
                     children.add(cascade.child)
                     text = f"a change of {table.name} may have cascaded to {cascade.child or 'other tables'}"
@@ -173,6 +178,7 @@ def _affected_by_changes(
 
 
 def _affected_by_filters(session: DbaSession) -> AffectedTables:
+    """Return all tables if the server has a binlog filter, and otherwise none."""
     status = read_binlog_status(session)
     if status is None or not status.filters:
         return AffectedTables()
