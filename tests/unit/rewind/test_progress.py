@@ -11,7 +11,14 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables, Doubt
-from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
+from kingbus_node.jobs.recovery.rewind.progress import (
+    Action,
+    RejoinPhase,
+    RejoinProgress,
+    RejoinRecord,
+    RejoinResult,
+    RewindStart,
+)
 from kingbus_node.util.typed_json import encode
 
 ORDERS, ITEMS = TableName("shop", "orders"), TableName("shop", "items")
@@ -58,9 +65,29 @@ def test_phase_of_a_stored_record(changes, phase):
     assert stored(**changes).phase is phase
 
 
+@pytest.mark.parametrize(
+    ("progress", "with_errant", "without_errant"),
+    [
+        pytest.param(RejoinProgress.of(None), RewindStart.UNDO, RewindStart.JOIN, id="not-started"),
+        pytest.param(stored(), RewindStart.RESUME, RewindStart.RESUME, id="undone"),
+        pytest.param(stored(executed=None), RewindStart.UNDO, RewindStart.RESUME, id="gtids-set"),
+    ],
+)
+def test_rewind_never_undoes_the_same_transactions_twice(progress, with_errant, without_errant):
+    assert progress.rewind_start(has_errant=True) is with_errant
+    assert progress.rewind_start(has_errant=False) is without_errant
+
+
+def test_result_is_printed_with_plain_values():
+    """YAML refuses to write an enum."""
+    fields = stored().result.to_json()
+    assert fields == UNDONE["result"]
+    assert type(fields["action"]) is str
+
+
 def test_each_step_stores_the_released_format():
     kept = ServerGtids(MariadbState.parse("0-2-5,0-1-7"), applied=MariadbState.parse("0-1-7"))
-    result = RejoinResult("rewound", "0-1-8 to 0-1-9", 2, "/errant.binlog")
+    result = RejoinResult(Action.REWOUND, "0-1-8 to 0-1-9", 2, "/errant.binlog")
     record = UNDONE | {"affected": {"tables": [["shop", "orders"]], "doubt": ["cascade", "why"]}}
     undone = RejoinProgress.of(None).with_affected(AffectedTables(frozenset([ORDERS]), DOUBT))
     undone = undone.with_data(MariadbState.parse("0-2-5,0-1-9"), kept, result)

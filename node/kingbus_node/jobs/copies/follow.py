@@ -115,7 +115,7 @@ class Follower(ABC):
         """Return the error that the channel's other end has had, if it is known."""
         return ""
 
-    def _advice(self, code: int) -> Text | None:
+    def _advice(self, code: int) -> str | None:
         """Return what the user can do about a replication error with this number."""
         return _ADVICE.get(code)
 
