@@ -42,11 +42,11 @@ def members(cluster: Cluster) -> list[Member]:
 
 
 def _member(member: MemberStatus, admin: str | None) -> Member:
-    role: Role = "leader" if member.leader else "follower" if member.role == "voter" else member.role
+    role: Role = "follower" if member.role == "voter" else member.role
     return Member(
         name=member.name,
         address=_public_address(member.address),
-        role=role,
+        role="leader" if member.leader else role,
         match_index=member.match,
         connected=member.reachable,
         priority=member.priority,

@@ -11,7 +11,7 @@ ignored, so that releases can add fields. The ``metadata`` of a dataclass field 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from enum import StrEnum
 from functools import cache, partial
@@ -19,6 +19,7 @@ from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 _hints = cache(get_type_hints)
+_Decoder = Callable[[Any, Any], Any]
 
 
 def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: ANN401
@@ -29,35 +30,57 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
     if type(value) is kind or (kind is float and type(value) is int):
         return value
     origin = get_origin(kind)
-    args = get_args(kind)
-    inner = partial(decode, new_names=new_names)
-    is_new_name = new_names and isinstance(value, str)
     if origin in (Union, UnionType):
-        for option in args:
+        for option in get_args(kind):
             try:
-                return inner(option, value)
+                return decode(option, value, new_names=new_names)
             except TypeError:
                 continue
-    elif (origin in (Sequence, list) or (origin is tuple and args[1:] == (...,))) and isinstance(value, list):
-        return (list if origin is list else tuple)(inner(args[0], item) for item in value)
-    elif origin is Mapping and isinstance(value, dict):
-        return {key: inner(args[1], item) for key, item in value.items()}
-    elif hasattr(kind, "_fields") and isinstance(value, list):
-        return kind(*map(inner, _hints(kind).values(), value))
-    elif isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
-        rest = dict(value)
-        found = dict[str, object]()
-        for field in fields(kind):
-            if field.metadata.get("rest"):
-                found[field.name] = rest
-            elif (key := field.metadata.get("key", field.name)) in rest:
-                found[field.name] = inner(_hints(kind)[field.name], rest.pop(key))
-        return kind(**found)
-    elif isinstance(kind, type) and issubclass(kind, StrEnum) and (is_new_name or value in [*kind]):
+        raise _mismatch(kind, value)
+    if isinstance(value, list):
+        return _decode_array(kind, value, partial(decode, new_names=new_names))
+    if isinstance(value, dict):
+        return _decode_object(kind, value, partial(decode, new_names=new_names))
+    is_new_name = new_names and isinstance(value, str)
+    if isinstance(kind, type) and issubclass(kind, StrEnum) and (is_new_name or value in [*kind]):
         return _member(kind, value)
-    elif origin is Literal and (is_new_name or value in args):
+    if origin is Literal and (is_new_name or value in get_args(kind)):
         return value
-    raise TypeError(f"expected {kind}, found {type(value).__name__}")
+    raise _mismatch(kind, value)
+
+
+def _decode_array(kind: Any, value: list[Any], decode_item: _Decoder) -> object:  # noqa: ANN401
+    """Return a JSON array as a list, a tuple or a NamedTuple."""
+    origin = get_origin(kind)
+    args = get_args(kind)
+    if origin is list:
+        return [decode_item(args[0], item) for item in value]
+    if origin is Sequence or (origin is tuple and args[1:] == (...,)):
+        return tuple(decode_item(args[0], item) for item in value)
+    if hasattr(kind, "_fields"):
+        return kind(*map(decode_item, _hints(kind).values(), value))
+    raise _mismatch(kind, value)
+
+
+def _decode_object(kind: Any, value: dict[str, Any], decode_item: _Decoder) -> object:  # noqa: ANN401
+    """Return a JSON object as a mapping or a dataclass."""
+    if get_origin(kind) is Mapping:
+        item_kind = get_args(kind)[1]
+        return {key: decode_item(item_kind, item) for key, item in value.items()}
+    if not (isinstance(kind, type) and is_dataclass(kind)):
+        raise _mismatch(kind, value)
+    rest = dict(value)
+    found = dict[str, object]()
+    for field in fields(kind):
+        if field.metadata.get("rest"):
+            found[field.name] = rest
+        elif (key := field.metadata.get("key", field.name)) in rest:
+            found[field.name] = decode_item(_hints(kind)[field.name], rest.pop(key))
+    return kind(**found)
+
+
+def _mismatch(kind: object, value: object) -> TypeError:
+    return TypeError(f"expected {kind}, found {type(value).__name__}")
 
 
 def _member(kind: type[StrEnum], value: str) -> StrEnum:
