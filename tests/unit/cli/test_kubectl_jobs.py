@@ -12,9 +12,12 @@ import pytest
 
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
 from kingbus_node.cli.kubectl.commands import find_row
+from kingbus_node.cli.kubectl.in_pod import _find_login_problem
 from kingbus_node.cli.kubectl.login_files import read_files
 from kingbus_node.cli.times import parse_time
+from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.errors import Refused
 
 
 def test_command_is_spelt_in_one_way_that_means_the_same():
@@ -97,6 +100,16 @@ def test_log_reports_an_error_with_its_reason(tmp_path):
     files = f"--defaults-file={tmp_path}/my.cnf", f"--password-file={tmp_path}/password"
     code, lines = in_pod("replicas", "add", "127.0.0.1:1", *files)
     assert (code, json.loads(lines[-1].removeprefix(REPORT))["reason"]) == (1, "login")
+
+
+def test_refused_login_is_reported_without_the_pods_option_file(tmp_path, monkeypatch):
+    def refuse(*_arguments, **_options):
+        raise Refused("Access denied", code=1045)
+
+    (tmp_path / "my.cnf").write_text("[client]\nuser=dba\n")
+    monkeypatch.setattr(ServerConnection, "open", refuse)
+    monkeypatch.setattr("kingbus_node.cli.kubectl.in_pod.LOGIN_DIR", str(tmp_path))
+    assert _find_login_problem("127.0.0.1:1") == "127.0.0.1:1: Access denied"
 
 
 def test_job_without_a_password_names_the_option_for_a_login(tmp_path, monkeypatch, capsys):

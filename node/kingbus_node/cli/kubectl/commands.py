@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kingbus_node.util.suggestions import LOCAL_COMMANDS
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import LOCAL_COMMANDS, Suggestion
 
 HELP: Final = """\
 commands:
@@ -42,10 +43,14 @@ commands:
   To follow its output again, repeat the command.
 """
 
-_RUN_LOCALLY: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
+
+def _run_locally(command: str) -> Message:
+    return Message("this command does not apply to a BinlogCluster; run ", Suggestion((command,)), " locally")
+
+
 _EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
-UNSUPPORTED: Final[Mapping[str, str]] = {
-    **{command: _RUN_LOCALLY.format(command) for command in LOCAL_COMMANDS},
+UNSUPPORTED: Final[Mapping[str, Text]] = {
+    **{command: _run_locally(command) for command in LOCAL_COMMANDS},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
     "backup scheduled": "this is for hosts. Set spec.archive.backups instead: `kubectl edit blc`",
     "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",

@@ -17,7 +17,7 @@ from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.aliases import resolve_alias
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
-from kingbus_node.cli.kubectl.cluster import fail, find_cluster, print_error
+from kingbus_node.cli.kubectl.cluster import Cluster, fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
 from kingbus_node.cli.kubectl.fill import delegate_fill
 from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_routes
@@ -27,6 +27,8 @@ from kingbus_node.cli.kubectl.undo import run_undo
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.typed import TYPED
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import FOR_PLUGIN, PLUGIN, suggest
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
 
@@ -41,7 +43,7 @@ def main() -> NoReturn:
         error.show()
         sys.exit(error.exit_code)
     except KubectlError as error:
-        fail(printable(str(error)))
+        fail(printable(error))
     except KeyboardInterrupt:
         sys.exit(130)
 
@@ -70,6 +72,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _run(arguments: Sequence[str]) -> int:
+    """Run the plugin, and return its exit code. In this module, `words` are the arguments for ``kingbus``."""
     TYPED.set(arguments)
     options, words = parser().parse_known_args(arguments)
     words = resolve_alias(words)
@@ -78,52 +81,78 @@ def _run(arguments: Sequence[str]) -> int:
         return 0
     if words[0] not in _commands() and words[0] != "logs":
         return run_kingbus(words)  # prints a usage error, or the version
-    command = " ".join(words[:2])
-    given = {word.partition("=")[0] for word in words}
-    for name in (words[0], command):
+    _refuse_if_unsupported(words)
+    if words[0] != "logs" and not {"-h", "--help", "--print"}.isdisjoint(_option_names(words)):
+        return run_kingbus(words)  # only prints a text
+    return _run_with_kubectl(_kubectl(options), options, words)
+
+
+def _command_of(words: Sequence[str]) -> str:
+    """Return the group and the name of a command, such as ``source switch``."""
+    return " ".join(words[:2])
+
+
+def _option_names(words: Sequence[str]) -> set[str]:
+    return {word.partition("=")[0] for word in words}
+
+
+def _refuse_if_unsupported(words: Sequence[str]) -> None:
+    for name in (words[0], _command_of(words)):
         if name in UNSUPPORTED:
-            fail(f"kubectl kingbus {name}: {UNSUPPORTED[name]}")
-    if words[0] != "logs" and not {"-h", "--help", "--print"}.isdisjoint(given):
-        return run_kingbus(words)
+            fail(Message(f"{PLUGIN} {name}: ", UNSUPPORTED[name]).render(FOR_PLUGIN))
+
+
+def _kubectl(options: argparse.Namespace) -> Kubectl:
     if shutil.which("kubectl") is None:
         fail("expected kubectl in PATH: install it, since the plugin uses it to reach the pods")
     forwarded = {name: value for name, value in vars(options).items() if value and name in _FORWARDED}
-    kubectl = Kubectl(["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())])
-    needs = find_row(words)
-    if options.manifest and needs and needs.undoes:
-        fail("an undo has no --manifest: its Job needs the plugin, which asks its question and saves its conflicts")
-    if options.manifest and not (needs and (needs.job or needs.fills)):
-        fail("--manifest needs a command that runs as a Job: see `kubectl kingbus --help`")
+    return Kubectl(["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())])
 
+
+def _run_with_kubectl(kubectl: Kubectl, options: argparse.Namespace, words: list[str]) -> int:
+    """Run a command that needs Kubernetes: in a way of its own, as its row in the table says, or against pods."""
+    command = _command_of(words)
+    needs = find_row(words)
+    if options.manifest:
+        _require_job(needs)
     if command == "source install-plugin":  # the BinlogCluster may not exist yet
         with server_routes(kubectl):
             return run_kingbus(words)
     if command == "source prepare":
-        name = options.cluster or fail("expected -c NAME, the name of the BinlogCluster to write")
-        words.append(f"--kubernetes={name}")
-        # A running cluster knows the replicas that must turn GTIDs on with the source.
-        leader = kubectl.try_run("get", "binlogcluster", name, "--output=jsonpath={.status.leader}")
-        with server_routes(kubectl):
-            return run_on_pod(kubectl, leader, words, "") if leader else run_kingbus(words)
+        return _prepare_source(kubectl, options, words)
     if needs and (code := _run_row(kubectl, options, needs, words)) is not None:
         return code
+    if command == "source switch":
+        return switch_source(kubectl, find_cluster(kubectl, options.cluster), words)
+    return _run_on_pods(kubectl, options, words)
 
-    health = ""
-    if options.pod not in (None, "leader") and command != "source switch":
-        pods: Sequence[str] = [options.pod]
-    else:
+
+def _require_job(needs: Needs | None) -> None:
+    """Refuse --manifest for a command whose Job cannot be printed."""
+    if needs and needs.undoes:
+        fail("an undo has no --manifest: its Job needs the plugin, which asks its question and saves its conflicts")
+    if not (needs and (needs.job or needs.fills)):
+        fail(Message("--manifest needs a command that runs as a Job: see ", suggest("--help")).render(FOR_PLUGIN))
+
+
+def _prepare_source(kubectl: Kubectl, options: argparse.Namespace, words: list[str]) -> int:
+    name = options.cluster or fail("expected -c NAME, the name of the BinlogCluster to write")
+    words.append(f"--kubernetes={name}")
+    # A running cluster knows the replicas that must turn GTIDs on with the source.
+    leader = kubectl.try_run("get", "binlogcluster", name, "--output=jsonpath={.status.leader}")
+    with server_routes(kubectl):
+        return run_on_pod(kubectl, leader, words, "") if leader else run_kingbus(words)
+
+
+def _run_on_pods(kubectl: Kubectl, options: argparse.Namespace, words: list[str]) -> int:
+    """Print the logs of the chosen pods, or run a command against each of them until it fails."""
+    if options.pod in (None, "leader"):
         cluster = find_cluster(kubectl, options.cluster)
         health = cluster.health
-        if command == "source switch":
-            return switch_source(kubectl, cluster, words)
-        elif options.pod == "leader":
-            pods = [cluster.leader or fail(f"{cluster.name} has no leader. {health}")]
-        elif words[0] == "logs":
-            pods = [f"--selector={cluster.selector}", "--prefix", "--ignore-errors", "--max-log-requests=9"]
-        elif words[0] == "verify":
-            pods = cluster.pods
-        else:
-            pods = [cluster.any_pod]
+        pods = _choose_pods(cluster, words[0], wants_leader=options.pod == "leader")
+    else:
+        health = ""
+        pods = [options.pod]
     if words[0] == "logs":
         os.execvp("kubectl", kubectl.command("logs", *pods, "--container=kingbus", *words[1:]))
     for pod in pods:
@@ -134,9 +163,20 @@ def _run(arguments: Sequence[str]) -> int:
     return 0
 
 
+def _choose_pods(cluster: Cluster, command: str, *, wants_leader: bool) -> Sequence[str]:
+    """Return the pods for a command for which the user has named none. For ``logs``, return options that select all."""
+    if wants_leader:
+        return [cluster.leader or fail(f"{cluster.name} has no leader. {cluster.health}")]
+    if command == "logs":
+        return [f"--selector={cluster.selector}", "--prefix", "--ignore-errors", "--max-log-requests=9"]
+    if command == "verify":
+        return cluster.pods
+    return [cluster.any_pod]
+
+
 def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words: list[str]) -> int | None:
     """Run a command of the table, and return its exit code, or None if it is left to run like any other."""
-    given = {word.partition("=")[0] for word in words}
+    given = _option_names(words)
     if needs.archive and (options.local or "--config" in given) and not options.manifest:
         if not options.local:
             print_error("Running on this machine, because --config names a local file.")

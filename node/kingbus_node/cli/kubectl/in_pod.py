@@ -83,15 +83,17 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _find_login_problem(server: str) -> str | None:
-    from kingbus_node.dbserver.dba.login import Login
+    from kingbus_node.dbserver.dba.login import Login, UnknownLogin
     from kingbus_node.dbserver.errors import ServerError
 
     problem = None
     for file in Path(LOGIN_DIR).glob("*.cnf"):
         try:
             Login.read(file).connect(Address.parse(server)).close()
+        except UnknownLogin as error:
+            problem = f"{server}: {error.refusal}"  # the rest is about a file in this pod
         except ServerError as error:
-            problem = f"{server}: {str(error).split('; the login is')[0]}"
+            problem = f"{server}: {error}"
         else:
             return None
     return problem

@@ -108,7 +108,7 @@ class JobRunner:
         except KubectlError as error:
             if self._kubectl.get("job", self.name, "--ignore-not-found"):
                 raise  # another run is ahead, so this one must not do the work in some other way
-            raise CannotStartError(f"the Job was refused: {printable(str(error))}") from error
+            raise CannotStartError(f"the Job was refused: {printable(error)}") from error
         uid = self._job["metadata"]["uid"]
         owner = {"apiVersion": "batch/v1", "kind": "Job", "name": self.name, "uid": uid}
         metadata = {"name": secret, "labels": job["metadata"]["labels"], "ownerReferences": [owner]}
@@ -121,7 +121,7 @@ class JobRunner:
             self._kubectl.document("patch", "job", self.name, "--type=merge", f"--patch={patch}")
         except KubectlError as error:
             self.delete()
-            raise CannotStartError(f"the Job or its Secret was refused: {printable(str(error))}") from error
+            raise CannotStartError(f"the Job or its Secret was refused: {printable(error)}") from error
 
     def announce(self, verb: str) -> None:
         if ended := self._final_condition():
@@ -169,7 +169,7 @@ class JobRunner:
             if not wait_until(lambda: not self._kubectl.get(*job), _DELETE_TIMEOUT, _POLL_INTERVAL):
                 raise KubectlError("its pod is still there")
         except KubectlError as error:
-            print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(str(error))}")
+            print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(error)}")
 
     def _hint(self, verb: str) -> str:
         return shell_words(*self._kubectl.command(verb, f"job/{self.name}"))

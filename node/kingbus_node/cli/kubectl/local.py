@@ -18,6 +18,8 @@ from kingbus_node.cli.kubectl.cluster import fail, print_error
 from kingbus_node.cli.kubectl.credentials import name_for_audit, read_credentials
 from kingbus_node.cli.kubectl.port_forward import AdminForward, ServerRoutes
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 
 def run_kingbus(words: Sequence[str]) -> int:
@@ -76,4 +78,5 @@ def run_on_pod(kubectl: Kubectl, pod: str, words: Sequence[str], health: str, ed
 
 def _print_health(health: str) -> None:
     if health:
-        print_error(f"{health}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
+        advice = Message("`kubectl describe blc,pod` and ", suggest("logs"), " show details.")
+        print_error(f"{health}\n{advice.render(FOR_PLUGIN)}")

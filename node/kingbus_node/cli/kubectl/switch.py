@@ -11,6 +11,7 @@ from kingbus_node.cli.kubectl.cluster import Cluster, fail, print_error
 from kingbus_node.cli.kubectl.local import run_on_pod
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import MYSQL_PORT
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 _SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
 
@@ -24,7 +25,7 @@ def switch_source(kubectl: Kubectl, cluster: Cluster, words: Sequence[str]) -> i
     arguments = words[2:]
     endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
     if not all(host and port.isdigit() for host, _, port in endpoints) or not endpoints:
-        fail("expected kubectl kingbus source switch HOST:PORT")
+        fail(f"expected {FOR_PLUGIN.command(suggest('source switch', 'HOST:PORT'))}")
     if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCH_FLAGS, ["--begin-anew"]):
         fail(
             f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCH_FLAGS)}. Put other settings in "

@@ -67,6 +67,17 @@ _MARIADB_VERIFIES_ALL_OR_NOTHING: Final = (11, 4)
 _Stream = int | IO[bytes] | None
 
 
+class UnknownLogin(Refused):
+    """A server does not know the DBA's account or password. The message also says where the login came from.
+
+    :ivar refusal: only the server's refusal, for a reader to whom that option file means nothing
+    """
+
+    def __init__(self, message: str, *, code: int | None = None, refusal: str = "") -> None:
+        super().__init__(message, code=code)
+        self.refusal = refusal
+
+
 @dataclass(frozen=True, slots=True)
 class ClientProgram:
     """One of the servers' own client programs, such as ``mysql`` or ``mariadb-dump``."""
@@ -85,7 +96,7 @@ class ClientProgram:
             command = [path, "--no-defaults", "--version"]
             text = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
         except (OSError, subprocess.SubprocessError) as error:
-            raise OperationError(f"cannot run {path}: {error}") from error
+            raise OperationError(f"cannot run {path}", cause=error) from error
         number = re.search(r"\b(?:Ver|Distrib|from) (\d+)\.(\d+)\.(\d+)", text)
         flavor = Flavor.MARIADB if "-MariaDB" in text else Flavor.MYSQL
         return cls(path, flavor, tuple(map(int, number.groups())) if number else ())
@@ -177,7 +188,8 @@ class Login:
             for setting, option in _OPTION_NAMES.items():
                 message = message.replace(setting, option)
             if error.code in UNKNOWN_LOGIN and self.origin:
-                message += f"; {self.origin}{self._socket_remedy(error.code)}"
+                explained = f"{message}; {self.origin}{self._socket_remedy(error.code)}"
+                raise UnknownLogin(explained, code=error.code, refusal=message) from error
             raise Refused(message, code=error.code) from error
 
     def _socket_remedy(self, code: int) -> str:
@@ -290,35 +302,15 @@ def _path(options: dict[str, str | None], name: str) -> Path | None:
 
 
 def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
-    """Return the TLS settings. ``ssl-mode`` is MySQL's, and ``ssl`` and ``ssl-verify-server-cert`` are MariaDB's."""
-
-    def switch(name: str) -> bool | None:
-        if name not in options:
-            return None
-        value = _SWITCHES.get((options[name] or "1").lower())
-        if value is None:
-            raise OperationError(f"{file}: expected {name} to be ON or OFF")
-        return value
-
-    ca, cert, key = (_path(options, f"ssl-{name}") for name in ("ca", "cert", "key"))
-    for name in (*_UNSUPPORTED, *(() if ca else ("ssl-capath",))):
+    """Return the TLS settings of an option file. Raises OperationError."""
+    ca = _path(options, "ssl-ca")
+    cert = _path(options, "ssl-cert")
+    key = _path(options, "ssl-key")
+    unsupported = _UNSUPPORTED if ca else (*_UNSUPPORTED, "ssl-capath")
+    for name in unsupported:
         if options.get(name):
             raise OperationError(f"{file}: Kingbus does not support {name}. Use an option file with ssl-ca instead")
-    verify = switch("ssl-verify-server-cert")
-    enabled = switch("ssl")
-    if "ssl-mode" in options:
-        mode = (options["ssl-mode"] or "").lower().replace("_", "-")
-        if mode not in get_args(TlsMode):
-            modes = ", ".join(mode.upper().replace("-", "_") for mode in get_args(TlsMode))
-            raise OperationError(f"{file}: expected ssl-mode to be one of {modes}")
-    elif enabled is False:
-        mode = "disabled"
-    elif verify:
-        mode = "verify-identity"
-    elif ca is not None and verify is None:
-        mode = "verify-ca"
-    else:
-        mode = "required" if enabled or ca or cert else "preferred"
+    mode = _tls_mode(options, file, has_ca=ca is not None, has_cert=cert is not None)
     if mode == "disabled":
         return SourceTls(mode="disabled")
     if mode.startswith("verify") and ca is None:
@@ -327,3 +319,32 @@ def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
             raise OperationError(f"{file}: the server's certificate cannot be verified without ssl-ca. Add it")
         ca = Path(system)
     return SourceTls.model_validate({"mode": mode, "ca": ca, "cert": cert, "key": key})
+
+
+def _tls_mode(options: dict[str, str | None], file: Path, *, has_ca: bool, has_cert: bool) -> str:
+    """Return a `TlsMode`: MySQL's ``ssl-mode``, or else what MariaDB's ``ssl`` and ``ssl-verify-server-cert`` imply."""
+    verify = _switch(options, "ssl-verify-server-cert", file)
+    enabled = _switch(options, "ssl", file)
+    if "ssl-mode" in options:
+        mode = (options["ssl-mode"] or "").lower().replace("_", "-")
+        if mode not in get_args(TlsMode):
+            modes = ", ".join(mode.upper().replace("-", "_") for mode in get_args(TlsMode))
+            raise OperationError(f"{file}: expected ssl-mode to be one of {modes}")
+        return mode
+    if enabled is False:
+        return "disabled"
+    if verify:
+        return "verify-identity"
+    if has_ca and verify is None:
+        return "verify-ca"
+    return "required" if enabled or has_ca or has_cert else "preferred"
+
+
+def _switch(options: dict[str, str | None], name: str, file: Path) -> bool | None:
+    """Return whether an option is on, or None if it is not given. Without a value, it is on."""
+    if name not in options:
+        return None
+    value = _SWITCHES.get((options[name] or "1").lower())
+    if value is None:
+        raise OperationError(f"{file}: expected {name} to be ON or OFF")
+    return value
