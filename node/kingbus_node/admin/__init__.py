@@ -10,11 +10,26 @@
 `request_audit`      writes the audit lines of HTTP requests
 `status`             builds the views of members, replicas and binlogs
 `health`             finds the problems that ``kingbus status`` reports
+`peers`              merges the status of all nodes, and finds the problems that show only then
+`problems`           formats errors as RFC 9457 problem details; it has nothing to do with the problems of the status
 `page`               serves the status page, ``page.html``
 `metrics`            the Prometheus metrics; the alert rules and the dashboard are in ``deploy/monitoring/``
 `archive_bootstrap`  bootstraps a cluster from an archive
 
 The response types and the client are in `api`. Those of status and health are in `api.cluster`.
+
+To add a problem to the status:
+
+1. Add its code, with a docstring, to `api.problem_codes`.
+2. Yield a ``StatusProblem`` from a check in `health`, or in `peers` if it compares the responses of several nodes.
+   Build a command in its advice with ``suggest``.
+3. Only if the status lacks the fact that you need: add a field with a default to `api.cluster` or a type that it uses,
+   fill it in `backend`, and describe it in `descriptions`.
+4. Add a case to ``tests/unit/admin/test_health.py``, and a line to ``CHANGELOG.md``.
+5. Run ``make docs``, which lists the code in ``docs/reference/http.md``. After step 3, it also rewrites the recorded
+   status in ``tests/unit/cli/outputs/``.
+
+The CLI, the status page, the health metric and the operator show every problem, and need no change.
 
 Tests: ``tests/unit/admin/`` with its fakes in ``tests/unit/admin/fakes.py``, and ``tests/integration/admin/``. Test a
 command on a follower too.

@@ -48,6 +48,8 @@ from kingbus_node.store.metadata import Changes, ContinuedArchive, Metadata, Par
 from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.restore.bootstrap")  # a public name
 
@@ -87,10 +89,8 @@ class Bootstrap:
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
             running, outcome = work = self._work
         if running != request:
-            raise CommandRejected(
-                "a different bootstrap is running on this node (from an earlier `kingbus init`): restart the node to "
-                "cancel it"
-            )
+            summary = Message("a different bootstrap is running on this node (from an earlier ", suggest("init"), ")")
+            raise CommandRejected(summary, advice="restart the node to cancel it")
         if not futures.wait([outcome], _PROGRESS_AFTER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:
@@ -111,7 +111,7 @@ class Bootstrap:
             logger.warning("cannot bootstrap from the archive: %s", error)
             shutil.rmtree(self._staging, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
-            outcome.set_exception(CommandRejected(str(error)) if known else error)
+            outcome.set_exception(CommandRejected(Message(error)) if known else error)
 
     def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
         config = self._live.current
@@ -207,7 +207,8 @@ def _find_archive(config: Config, request: BootstrapRequest) -> ArchiveCatalog |
 def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, bytes]:
     found = catalog.entries(index)
     if found is None:
-        raise ObjectError(f"the archive has a gap in its newest binlog, at entry {index}: run `kingbus archive verify`")
+        advice = Message("run ", suggest("archive verify"))
+        raise ObjectError(f"the archive has a gap in its newest binlog, at entry {index}", advice=advice)
     return found
 
 
@@ -275,6 +276,6 @@ def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
     warnings = [extent]
     if state.metadata.settings.stopped:
         source = settings.first_endpoint(config, state.metadata)
-        advice = describe_choices(config, state.metadata) or "To resume, run `kingbus source start`"
+        advice = describe_choices(config, state.metadata) or Message("To resume, run ", suggest("source start"))
         warnings.append(f"replication is stopped. The last known source is {source}. {advice}")
     return warnings

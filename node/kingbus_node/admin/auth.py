@@ -28,6 +28,7 @@ from kingbus_node.admin.problems import problem
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.util.addresses import is_ip_address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
 from kingbus_node.util.tokens import TokenError, TokenFile, read_only_tokens
 
 logger = logging.getLogger(__name__)
@@ -77,7 +78,7 @@ class AccessControl:
             if self.admin_token is not None and _is_among(token, self.admin_token.accepted()):
                 return Access.ADMIN
         except TokenError as error:
-            raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
+            raise CommandRejected(Message(error), Rejection.UNAVAILABLE) from error
         return Access.READ if _is_among(token, self._read_only_tokens()) else Access.PUBLIC
 
     def refusal(self, request: web.Request, needed: Access, granted: Access) -> web.Response | None:

@@ -17,6 +17,7 @@ from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
+from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import Replica
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
@@ -46,6 +47,7 @@ from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message, Problem
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
@@ -125,19 +127,22 @@ class NodeBackend:
 
     def unready_reasons(self) -> Iterator[str]:
         """Yield why this node cannot serve replicas; nothing if it is ready."""
+        return map(str, self._typed_unready_reasons())
+
+    def _typed_unready_reasons(self) -> Iterator[str | Problem]:
+        """Yield a reason as a problem if it has a cause, so that the status can state that cause only once."""
         if self.is_stopping():
             yield "the node is stopping"
         if not self.supervisor.workers_ready():
             yield "no serve process is up yet"
         if self.cluster.failure is not None:
-            yield f"cannot write to the log: {self.cluster.failure}"
+            yield Problem("log_failed", "cannot write to the log", Message(self.cluster.failure))
         if (reason := self.lease.unready_reason()) is not None:
             yield reason
         if self.log.state.file is None:
             source = self.ingest.status()
-            yield f"no binlogs received from the source {source.endpoint} yet" + (
-                f": {source.error}" if source.error else ""
-            )
+            summary = f"no binlogs received from the source {source.endpoint} yet"
+            yield Problem("no_binlogs", summary, source.error) if source.error else summary
 
     def status(self) -> Status:
         """Return this node's view of the cluster, with only its own replicas."""
@@ -147,7 +152,7 @@ class NodeBackend:
         members = admin_status.members(cluster)
         source = self.ingest.status()
         replicas = self.replicas()
-        reasons = [*self.unready_reasons()]
+        reasons = list(self._typed_unready_reasons())
         state = log.state
         stats = log.stats()
         is_leader, leader = cluster.is_leader, cluster.leader  # once, so that the parts of the status agree
@@ -178,7 +183,8 @@ class NodeBackend:
             ),
             ready=not reasons,
             version=__version__,
-            reasons=reasons,
+            reasons=[str(reason) for reason in reasons],
+            reason_parts=[ProblemParts.of(reason) for reason in reasons if isinstance(reason, Problem)],
             suspended=cluster.suspended,
             waiting_for=cluster.waiting_for,
             cluster_id=cluster.cluster_id,
@@ -227,17 +233,26 @@ class NodeBackend:
         if stored.recoverable is not None:
             until = controller.recoverable
             lag = max(0.0, now - stored.recoverable - self.config.archive.interval)
-        error = controller.last_error
-        gap = controller.gap
-        view = ArchiveStatus(self.config.archive.url, until, error, stored.objects, stored.bytes, lag, gap)
-        view = replace(view, last_backup=stored.last_backup, last_backup_id=stored.last_backup_id or None)
-        verified, latest = map(_verification_view, (stored.last_verified, stored.last_verification))
-        view = replace(view, last_verified=verified, last_verification=latest)
         metadata = self.log.state.metadata
-        foreign = undecided_archives(metadata)
-        choices = describe_choices(self.config, metadata)
-        view = replace(view, foreign=foreign, awaits_source=metadata.awaits_source, choices=choices)
-        return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
+        return ArchiveStatus(
+            url=self.config.archive.url,
+            recoverable=until,
+            trouble=controller.last_error,
+            parcels=stored.objects,
+            bytes=stored.bytes,
+            lag_seconds=lag,
+            hole=controller.gap,
+            earliest=stored.earliest,
+            earliest_file=stored.earliest_file or None,
+            cold=stored.cold,
+            last_backup=stored.last_backup,
+            last_backup_id=stored.last_backup_id or None,
+            last_verified=_verification_view(stored.last_verified),
+            last_verification=_verification_view(stored.last_verification),
+            foreign=undecided_archives(metadata),
+            awaits_source=metadata.awaits_source,
+            choices=str(describe_choices(self.config, metadata)),
+        )
 
     def is_primary(self, server: str) -> bool:
         """Return whether applications should write to this server. Return False if this node cannot know."""
@@ -345,9 +360,9 @@ class NodeBackend:
         try:
             return RepairResult(segment, self.cluster.repairer.repair_segment(int(Path(segment).stem)))
         except CopyError as error:
-            raise CommandRejected(str(error)) from error
+            raise CommandRejected(Message(error)) from error
         except StoreError as error:
-            raise CommandRejected(str(error), Rejection.NOT_FOUND) from error
+            raise CommandRejected(Message(error), Rejection.NOT_FOUND) from error
 
 
 def _verification_view(record: VerificationRecord | None) -> BackupVerification | None:

@@ -42,9 +42,11 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, RetryLaterError, StoreError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import accepted_purged
+from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.store.stored_events import file_checksum
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -104,45 +106,59 @@ class BinlogIndex:
         if first is None:
             return []
         last = state.file_id if selection.limit is None else min(state.file_id, first.id + selection.limit - 1)
-        later = dropwhile(lambda file: file.id < first.id, reader.files(first.start_index))
         # One more is read, because a file ends where the next one starts.
-        files = list(takewhile(lambda file: file.id <= min(last + 1, state.file_id), later))
+        files = _files_between(reader, first, min(last + 1, state.file_id))
         local = reader.first_local_index
-        cache = self._cache
-        missing = {file.id for file in files if file.start_index not in cache}
-        known = self._known_start
-        starts = {file.id: known[file.start_index] for file in files if file.start_index in known}
-        wanted = [file for file in files if missing & {file.id, file.id - 1} and file.id not in starts]
-        starts |= self._read_local([file for file in wanted if file.start_index >= local], deadline)
-        starts |= self._read_archived([file for file in wanted if file.start_index < local], deadline)
+        cache = self._cache  # read once, because another listing may replace it
+        uncached = {file.id for file in files if file.start_index not in cache}
+        starts = self._read_starts(files, uncached, local, deadline)
         starts[state.file_id + 1] = Boundary(state.executed, state.timestamp)
         gaps = {} if state.flavor is None else accepted_purged(state.flavor, state.metadata)
-        summaries = {file.start_index: cache[file.start_index] for file in files if file.id not in missing}
-        for file in files:
-            if file.id in missing and (start := starts.get(file.id)) and (end := starts.get(file.id + 1)):
-                gtids = _gtids_between(start.executed, end.executed, gaps.get(file.id + 1))
-                summaries[file.start_index] = _Summary(start.starts, end.ends, gtids)
-                if gtids and file.id == state.file_id:  # until its first transaction, its start time can change
-                    self._known_start = {file.start_index: start}
+        summaries = {file.start_index: cache[file.start_index] for file in files if file.id not in uncached}
+        summaries |= self._summarize([file for file in files if file.id in uncached], starts, gaps, state.file_id)
         # A job reads an archived file only once, and must not leave memory behind for each.
-        kept = {index: summary for index, summary in summaries.items() if index >= local or selection == _ALL_FILES}
-        closed = range(state.first_index, 0 if state.file is None else state.file.start_index)
-        self._cache = {index: summary for index, summary in (cache | kept).items() if index in closed}
+        self._cache = _updated_cache(cache, summaries, state, from_index=0 if selection == _ALL_FILES else local)
+
         oldest = reader.state().oldest_file  # a purge may have run meanwhile
-        listed = {
-            file.id: replace(
-                admin_status.binlog(file, since, state.file_id), archived=file.start_index < local, **summary._asdict()
-            )
-            for file, summary in zip(files, _in_order(summaries.get(file.start_index) for file in files), strict=True)
-            if oldest <= file.id <= last
-        }
+        listed = {}
+        for file, summary in zip(files, _in_order(summaries.get(file.start_index) for file in files), strict=True):
+            if oldest <= file.id <= last:
+                view = admin_status.binlog(file, since, state.file_id)
+                listed[file.id] = replace(view, archived=file.start_index < local, **summary._asdict())
         imports = imports_in(state.metadata)
         if files and (following := files[-1]).id > last:
-            summary = summaries.get(following.start_index, _Summary())
-            start = starts.get(following.id)
-            until = summary.first_time if start is None else start.starts
-            imports = [each for each in imports if until is None or each.since.at // 1000 < until]
+            imports = _imports_before(imports, starts.get(following.id), summaries.get(following.start_index))
         return _with_gaps(listed, gaps, imports)
+
+    def _read_starts(
+        self, files: Sequence[FileInfo], uncached: set[int], first_local_index: int, deadline: float
+    ) -> dict[int, Boundary]:
+        """Return where the files with the ids `uncached`, and the files after them, start. The result is keyed by file
+        id, and lacks those that cannot be read by the deadline.
+        """
+        known = self._known_start
+        starts = {file.id: known[file.start_index] for file in files if file.start_index in known}
+        wanted = [file for file in files if uncached & {file.id, file.id - 1} and file.id not in starts]
+        starts |= self._read_local([file for file in wanted if file.start_index >= first_local_index], deadline)
+        starts |= self._read_archived([file for file in wanted if file.start_index < first_local_index], deadline)
+        return starts
+
+    def _summarize(
+        self, files: Sequence[FileInfo], starts: Mapping[int, Boundary], gaps: Mapping[int, ExecutedSet], current: int
+    ) -> dict[int, _Summary]:
+        """Return the summaries, keyed like the cache, of the files whose start and end are known. Remember the start of
+        the file with the id `current`. `starts` and `gaps` are keyed by file id.
+        """
+        summaries = {}
+        for file in files:
+            start = starts.get(file.id)
+            end = starts.get(file.id + 1)
+            if start and end:
+                gtids = _gtids_between(start.executed, end.executed, gaps.get(file.id + 1))
+                summaries[file.start_index] = _Summary(start.starts, end.ends, gtids)
+                if gtids and file.id == current:  # until its first transaction, its start time can change
+                    self._known_start = {file.start_index: start}
+        return summaries
 
     def _read_local(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
         """Return the starts of `files` that can be read by the deadline, keyed by file id. Newer segments go first."""
@@ -169,12 +185,32 @@ class BinlogIndex:
         return {file.id: found[file.start_index] for file in files if file.start_index in found}
 
 
+def _files_between(reader: LogReader, first: FileInfo, last_id: int) -> list[FileInfo]:
+    later = dropwhile(lambda file: file.id < first.id, reader.files(first.start_index))
+    return list(takewhile(lambda file: file.id <= last_id, later))
+
+
+def _updated_cache(
+    cache: dict[int, _Summary], summaries: Mapping[int, _Summary], state: LogState, *, from_index: int
+) -> dict[int, _Summary]:
+    """Return the cache with the `summaries` from an entry index on, and without the current and the purged files."""
+    added = {index: summary for index, summary in summaries.items() if index >= from_index}
+    closed = range(state.first_index, 0 if state.file is None else state.file.start_index)
+    return {index: summary for index, summary in (cache | added).items() if index in closed}
+
+
+def _imports_before(imports: Sequence[Import], start: Boundary | None, summary: _Summary | None) -> list[Import]:
+    """Return the imports that began before a file, given its start or else its summary; all if its time is unknown."""
+    until = (summary or _Summary()).first_time if start is None else start.starts
+    return [each for each in imports if until is None or each.since.at // 1000 < until]
+
+
 def _first_selected(reader: LogReader, selection: FileSelection) -> FileInfo | None:
     if selection.first is not None:
         try:
             return reader.file_by_name(selection.first)
         except RetryLaterError as error:
-            raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
+            raise CommandRejected(Message(error), Rejection.UNAVAILABLE) from error
     oldest = next(reader.files(), None)
     with suppress(StoreError):  # then nothing is left out, and the reader of the files learns which one is unreadable
         if oldest is not None and selection.since is not None:
@@ -267,9 +303,10 @@ def find(reader: LogReader, when: float | None, gtid: str | None) -> BinlogPosit
     try:
         return _find_gtid(reader, gtid or "") if when is None else _find_time(reader, min(when, _MAX_TIMESTAMP))
     except PurgedError as error:
-        raise _not_found(f"binlogs were purged during the search, try again: {error}") from error
+        summary = "binlogs were purged during the search, try again"
+        raise CommandRejected(summary, Rejection.NOT_FOUND, cause=error) from error
     except StoreError as error:
-        raise CommandRejected(f"cannot read the log: {error}", Rejection.UNAVAILABLE) from error
+        raise CommandRejected("cannot read the log", Rejection.UNAVAILABLE, cause=error) from error
 
 
 def _find_time(reader: LogReader, when: float) -> BinlogPosition:
@@ -385,7 +422,8 @@ def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
     except BinlogError as error:
         raise CommandRejected(f"gtid={error}", Rejection.MALFORMED) from error
     if not holds(state.executed):
-        raise _not_found(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
+        advice = Message("see ", suggest("gtid executed"))
+        raise CommandRejected(f"{wanted} has not been received from the source", Rejection.NOT_FOUND, advice=advice)
     index = None if holds(state.purged) else reader.first_entry_where(holds)
     found = None if index is None else _transaction(reader, index, lambda txn: txn.position.gtid == wanted)
     if found is None:

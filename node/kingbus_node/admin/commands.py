@@ -44,6 +44,8 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.tokens import TokenError, TokenFile
 from kingbus_node.util.waiting import polling
 
@@ -133,7 +135,7 @@ class AdminCommands:
         try:
             return [hmac.new(token.encode(), cluster, "sha256").hexdigest() for token in self._token.accepted()]
         except TokenError as error:
-            raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
+            raise CommandRejected(Message(error), Rejection.UNAVAILABLE) from error
 
     # -- the source
 
@@ -164,10 +166,9 @@ class AdminCommands:
     def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
         """Change source settings. If the cluster is connected to the source, it reconnects."""
         if "endpoints" in changes and self._config.source.failover.mode != "off":
-            raise CommandRejected(
-                "cannot change the endpoints while source.failover is on: use `kingbus source promote`, which enables "
-                "semi-sync on the new source before clients write to it"
-            )
+            why = ", which enables semi-sync on the new source before clients write to it"
+            advice = Message("use ", suggest("source promote"), why)
+            raise CommandRejected("cannot change the endpoints while source.failover is on", advice=advice)
         action = "the source settings are being changed"
         values = dict(changes)
         forgotten: Changes = {}
@@ -306,11 +307,8 @@ class AdminCommands:
 
         def change(metadata: Metadata) -> Changes:
             if replica not in dict(metadata.filtered_replicas):
-                raise CommandRejected(
-                    f"there is no filtered replica {replica!r}: for the replicas' IDs and table filters, run `kingbus "
-                    "replicas list --all`",
-                    Rejection.NOT_FOUND,
-                )
+                advice = Message("for the replicas' IDs and table filters, run ", suggest("replicas list", "--all"))
+                raise CommandRejected(f"there is no filtered replica {replica!r}", Rejection.NOT_FOUND, advice=advice)
             return without_filtered(metadata, replica)
 
         self._ingest.metadata.commit(self._cluster.leader_term(), change, "the list of filtered replicas")
@@ -399,9 +397,9 @@ class AdminCommands:
             if error.kind is not Rejection.UNSUPPORTED:
                 raise
             raise CommandRejected(
-                "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
-                "move the leadership with `kingbus leader transfer`",
+                "the leader runs an older version without --keep-archived, so nothing was deleted",
                 Rejection.UNSUPPORTED,
+                advice=Message("upgrade it, or move the leadership with ", suggest("leader transfer")),
             ) from error
 
     @_on_leader("free_disk")
@@ -417,7 +415,7 @@ def _archive_errors() -> Iterator[None]:
     try:
         yield
     except RetryLaterError as error:
-        raise CommandRejected(f"nothing was deleted: {error}", Rejection.UNAVAILABLE) from error
+        raise CommandRejected("nothing was deleted", Rejection.UNAVAILABLE, cause=error) from error
 
 
 def _deadline() -> float:

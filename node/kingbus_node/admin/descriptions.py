@@ -123,6 +123,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "reason": "The cause or the details; empty if there are none, or if another finding has them.",
         "advice": "What to do; empty if there is no advice, or if an earlier finding has it.",
         "nodes": "The affected nodes; empty if the problem concerns the source or the whole cluster.",
+        "code": "The kind of problem: one of the problem codes. Empty if a node of an earlier release has reported it.",
+        "parts": "The summary, reason and advice in parts; null if they are plain text.",
     },
     "Found": {
         "file": "The binlog file that contains the transaction.",
@@ -186,6 +188,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "segment": "The file name of the repaired segment.",
         "source": "The node that supplied the copy.",
     },
+    "MessagePart": {
+        "text": "The text; empty for a command. It may quote another field of the status, with commands in backticks.",
+        "command": "The words of a suggested command after `kingbus`, unquoted; null for text.",
+    },
     "Moment": {
         "time": "The Unix time of the sample.",
         "node": "The node that was the leader.",
@@ -216,6 +222,13 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "source": "The source's HOST:PORT now.",
         "closed_seconds": "How long a switchover stopped writes; null if there was none.",
         "warnings": "What an administrator should know, such as that no server takes writes.",
+    },
+    "ProblemParts": {
+        "code": "The kind of problem. The codes of causes and of `reason_parts` may change between releases.",
+        "summary": "What is wrong.",
+        "reason": "Why, unless `cause` says so.",
+        "cause": "The problem that has led to this one; null if there is none.",
+        "advice": "What to do.",
     },
     "Promoted": {
         "to": "The new source's HOST:PORT.",
@@ -477,6 +490,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "saved_errant": "The files that automatic rewinds have saved in the last 30 days, oldest first.",
         "query_connections": "This node's pass-through connections to the source.",
         "config": "The state of this node's configuration. A node that cannot reload it lacks this field.",
+        "reason_parts": "Those of `reasons` that have a cause, in parts.",
     },
     "Step": {
         "text": "What the step does.",

@@ -15,6 +15,7 @@ from kingbus_node.store.errors import NoEventError, PositionPastEndError, Purged
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
 
 _CHUNK: Final = 1 << 20
 
@@ -30,7 +31,7 @@ def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
     try:
         index, offset = reader.locate(file.id, max(position, FIRST_POSITION))
     except (NoEventError, PositionPastEndError) as error:
-        raise CommandRejected(str(error), Rejection.MALFORMED) from error
+        raise CommandRejected(Message(error), Rejection.MALFORMED) from error
     except (PurgedError, UnknownFileError) as error:
         raise CommandRejected(f"binlog file {name!r} has just been purged", Rejection.NOT_FOUND) from error
     return _chunks(reader, file.id, file.start_index, index, offset, visible)

@@ -79,6 +79,8 @@ _PROBLEM: Mapping[str, object] = flat_object(
     title=("string", "A short name for the error, usually the HTTP status phrase."),
     status=("integer", "The HTTP status code."),
     detail=("string", "The error message."),
+    code=("string", "The kind of error, if a command was rejected."),
+    parts=("object", "The message as ProblemParts, if a command was rejected."),
 ) | {"description": "RFC 9457 problem details"}
 _HANDLED_BY: Mapping[HandledBy, str] = {
     "any": "",

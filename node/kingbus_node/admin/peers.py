@@ -22,8 +22,11 @@ from kingbus_node.admin.problems import PROBLEM
 from kingbus_node.api.binlogs import Binlog
 from kingbus_node.api.cluster import Health, Member
 from kingbus_node.api.connection import USER_HEADER
-from kingbus_node.api.findings import Finding
+from kingbus_node.api.findings import StatusProblem
+from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.util import older_nodes
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -105,55 +108,78 @@ def merge_status(
     """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields.
     `leader_health` is the leader's health, fetched over the Raft connection if its admin API did not respond.
     """
-    merged = dict(local)
-    own = local["replicas"]
-    replicas: list[object] = list(own) if isinstance(own, list) else []
-    failed = list(unreachable)
-    answers = {local["node"]: local}
-    reports: dict[object, object] = {local["node"]: local["verdict"]}
-    is_deposed = False
-    for name, (status, body) in responses.items():
-        remote = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
-        if not isinstance(body, dict) or not isinstance(remote, list):
-            failed.append(name)
-            continue
-        replicas += remote
-        reports[name] = body.get("verdict")
-        answers[name] = body
-        if name == leader and body.get("role") == "leader":
-            merged |= {part: body[part] for part in _LEADER_FIELDS if part in body}
-        elif name == leader:
-            is_deposed = True
+    statuses = {name: status for name, response in responses.items() if (status := _status_in(response)) is not None}
+    silent = [*unreachable, *(name for name in responses if name not in statuses)]
+    merged = local | _leader_fields(None if leader is None else statuses.get(leader))
+    answers = {str(local["node"]): local, **statuses}
     if isinstance(members := merged["members"], list):
-        merged["members"] = [
-            member | {part: answers.get(member["name"], {}).get(part) for part in _MEMBER_FIELDS} for member in members
-        ]
-    replicas = _deduplicate(replicas)
-    extra = list[Finding]()
-    if blocked := [name for name, (_, body) in responses.items() if isinstance(body, dict) and body.get("blocked")]:
-        extra.append(Finding("blocked, probably by a hung disk", advice="Check its disk", nodes=blocked))
-    if leader is not None and leader in responses and responses[leader][0] == HTTPStatus.UNAUTHORIZED:
-        summary = f"leader {leader} does not accept this token, so the status is incomplete"
-        extra.append(Finding(summary, advice="Give all nodes the same admin.token_file and admin.read_token_file"))
+        merged["members"] = [_with_own_fields(member, answers) for member in members]
+    replicas = _deduplicate([replica for answer in answers.values() for replica in _replicas_in(answer)])
+
+    reports: dict[str | None, object] = {name: answer.get("verdict") for name, answer in answers.items()}
+    problems = list(_response_problems(leader, responses))
     if leader_health is not None:
         reports[leader] = asdict(leader_health)
-    elif leader in failed:
-        summary = f"leader {leader} is not responding, so the source's state is unknown"
-        extra.append(Finding(summary, advice="Check that node"))
-    elif is_deposed:
-        summary = f"{leader} is no longer the leader, so the source's state is unknown"
-        extra.append(Finding(summary, advice="Check again in a few seconds"))
-    extra += _differing_failover({str(name): body.get("config") for name, body in answers.items()})
-    if refused := [_describe(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
-        summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
-        extra.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))
+    elif leader is not None:
+        problems += _missing_leader_problems(leader, statuses, silent)
+    problems += _differing_failover({name: answer.get("config") for name, answer in answers.items()})
+    problems += _refused_replica_problems(replicas)
     # The leader comes first because it sees the causes. A fixed order also gives the same summary on every node.
     ordered = [reports[name] for name in sorted(reports, key=lambda name: (name != leader, str(name)))]
-    return merged | {"replicas": replicas, "silent": sorted(failed), "verdict": asdict(combine(ordered, extra))}
+    return merged | {"replicas": replicas, "silent": sorted(silent), "verdict": asdict(combine(ordered, problems))}
 
 
-def _differing_failover(configs: Mapping[str, object]) -> Iterator[Finding]:
-    """Yield a finding if the next leader might manage other servers, or in another mode, and no change is under way."""
+def _status_in(response: tuple[int, object]) -> dict[str, object] | None:
+    """Return the status in a node's response, or None if it has sent an error or anything else."""
+    http_status, body = response
+    if http_status == HTTPStatus.OK and isinstance(body, dict) and isinstance(body.get("replicas"), list):
+        return body
+    return None
+
+
+def _replicas_in(status: Mapping[str, object]) -> list[object]:
+    replicas = status["replicas"]
+    return replicas if isinstance(replicas, list) else []
+
+
+def _leader_fields(status: Mapping[str, object] | None) -> dict[str, object]:
+    """Return the fields to take from the leader's status; none if there is no status, or it is no longer the leader."""
+    if status is None or status.get("role") != "leader":
+        return {}
+    return {name: status[name] for name in _LEADER_FIELDS if name in status}
+
+
+def _with_own_fields(member: dict[str, object], answers: Mapping[str, Mapping[str, object]]) -> dict[str, object]:
+    """Add to a member the fields that only its own status has. They are None if it has not responded."""
+    own = answers.get(str(member["name"]), {})
+    return member | {name: own.get(name) for name in _MEMBER_FIELDS}
+
+
+def _response_problems(leader: str | None, responses: Mapping[str, tuple[int, object]]) -> Iterator[StatusProblem]:
+    """Yield the problems that show in the errors with which other nodes have responded."""
+    if blocked := [name for name, (_, body) in responses.items() if isinstance(body, dict) and body.get("blocked")]:
+        summary = "blocked, probably by a hung disk"
+        yield StatusProblem(ProblemCode.NODE_BLOCKED, summary, advice="Check its disk", nodes=blocked)
+    if leader is not None and leader in responses and responses[leader][0] == HTTPStatus.UNAUTHORIZED:
+        summary = f"leader {leader} does not accept this token, so the status is incomplete"
+        advice = "Give all nodes the same admin.token_file and admin.read_token_file"
+        yield StatusProblem(ProblemCode.LEADER_REFUSES_TOKEN, summary, advice=advice)
+
+
+def _missing_leader_problems(
+    leader: str, statuses: Mapping[str, Mapping[str, object]], silent: Sequence[str]
+) -> Iterator[StatusProblem]:
+    """Yield a problem if no leader has assessed the source. `statuses` are those that other nodes have sent."""
+    if leader in silent:
+        summary = f"leader {leader} is not responding, so the source's state is unknown"
+        yield StatusProblem(ProblemCode.LEADER_NOT_RESPONDING, summary, advice="Check that node")
+    elif leader in statuses and statuses[leader].get("role") != "leader":
+        summary = f"{leader} is no longer the leader, so the source's state is unknown"
+        yield StatusProblem(ProblemCode.LEADER_CHANGED, summary, advice="Check again in a few seconds")
+
+
+def _differing_failover(configs: Mapping[str, object]) -> Iterator[StatusProblem]:
+    """Yield a problem if the next leader might manage other servers, or in another mode, and no change is under way."""
     known = {name: config for name, config in sorted(configs.items()) if isinstance(config, dict)}
     groups: dict[str, list[str]] = {}
     for name, config in known.items():
@@ -161,8 +187,18 @@ def _differing_failover(configs: Mapping[str, object]) -> Iterator[Finding]:
         servers = ", ".join(sorted(config["servers"]))
         groups.setdefault(mode if mode == "off" else f"{mode} with {servers}", []).append(name)
     if len(groups) > 1 and min(config["age_seconds"] for config in known.values()) > _ROLLOUT:
-        reason = "; ".join(f"{settings} on {', '.join(names)}" for settings, names in groups.items())
-        yield Finding("the nodes' failover settings differ", reason, "Give all nodes the same source.failover settings")
+        summary = "the nodes' failover settings differ"
+        cause = "; ".join(f"{settings} on {', '.join(names)}" for settings, names in groups.items())
+        advice = "Give all nodes the same source.failover settings"
+        yield StatusProblem(ProblemCode.FAILOVER_SETTINGS_DIFFER, summary, cause, advice)
+
+
+def _refused_replica_problems(replicas: Sequence[object]) -> Iterator[StatusProblem]:
+    refused = [_describe(replica) for replica in replicas if isinstance(replica, dict) and _is_refused(replica)]
+    if refused:
+        summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
+        advice = Message("For the error, run ", suggest("replicas list", "--all"))
+        yield StatusProblem(ProblemCode.REPLICA_REFUSED, summary, ", ".join(refused), advice)
 
 
 def _describe(replica: Mapping[str, object]) -> str:

@@ -10,6 +10,7 @@ from http import HTTPStatus
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from kingbus_node.api.problem_parts import encode_problem
 from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
@@ -45,6 +46,15 @@ def problem(status: int, detail: str, *, title: str | None = None, **extensions:
     )
 
 
+def _rejection(error: CommandRejected) -> web.Response:
+    """Return the response for a rejected command. Its ``parts`` let the client spell the commands in ``detail``."""
+    members: Mapping[str, object] = {"code": error.problem.code, "parts": encode_problem(error.problem), **error.extra}
+    response = problem(error.kind.value, str(error), title=None, **members)
+    if error.retryable:
+        response.headers["Retry-After"] = "1"
+    return response
+
+
 @web.middleware
 async def error_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert every error to problem details. Log unexpected ones in full, and report them without details."""
@@ -59,11 +69,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
             response.headers["Allow"] = error.headers["Allow"]
         return response
     except CommandRejected as error:
-        fields: Mapping[str, object] = error.extra
-        rejection = problem(error.kind.value, str(error), title=None, **fields)
-        if error.retryable:
-            rejection.headers["Retry-After"] = "1"
-        return rejection
+        return _rejection(error)
     except Exception as error:  # the outermost handler: the client must still get a response
         has_left = request.transport is None or request.transport.is_closing()
         if not (has_left and isinstance(error, ConnectionError)):  # a client may read only a part of a download

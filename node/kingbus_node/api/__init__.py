@@ -5,9 +5,11 @@ for nodes of older releases. A newer node may send a state or a role that is not
 by one needs a fallback. Sizes and positions are in bytes, durations in seconds, and times in Unix seconds. ``None``
 means "unknown" or "not applicable", never zero. This package imports no library, because every command loads it.
 
-`client`    the routes as typed methods, over the HTTP requests of `connection`
-`cluster`   the types for status, health and members
-`findings`  merges and summarizes the problems behind a health state
+`client`         the routes as typed methods, over the HTTP requests of `connection`
+`cluster`        the types for status, health and members
+`findings`       the problems behind a health state, and how they are merged and summarized
+`problem_codes`  the kinds of those problems; `admin` says how to add one
+`problem_parts`  the JSON form of any problem, in a status or in an error, with its commands as words
 
 The other response types are in `binlogs`, `failover`, `replicas`, `source` and `verification`.
 

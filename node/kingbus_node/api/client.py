@@ -18,6 +18,8 @@ from kingbus_node.api.connection import AdminConnection, AdminError, RefusedErro
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import decode
 
 COMMAND_TIMEOUT: Final = 200.0
@@ -77,10 +79,12 @@ class AdminClient(AdminConnection):
             return  # it has a working cluster itself, and gives the right response
         for url in self._urls[1:]:
             if leader := self._leader_of(url):
-                raise AdminError(
-                    f"{url} belongs to a working cluster, led by {leader}: add {self.url} to it with `kingbus members "
-                    "add`. To bootstrap a separate cluster, give only that node in --admin"
+                advice = Message(
+                    f"add {self.url} to it with ",
+                    suggest("members add"),
+                    ". To bootstrap a separate cluster, give only that node in --admin",
                 )
+                raise AdminError(f"{url} belongs to a working cluster, led by {leader}", advice=advice)
 
     def _leader_of(self, url: str) -> str | None:
         """Return the leader of a node's cluster, or None if the node is unreachable, out of date or has no leader."""

@@ -9,8 +9,10 @@ from typing import Literal
 from kingbus_node.api.binlogs import ArchiveStatus, Storage
 from kingbus_node.api.failover import LastFailover, LastPromotion, NextFailover, Protection, SavedErrant, ServerHealth
 from kingbus_node.api.findings import Finding
+from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import ReaderAtRisk, Replica
 from kingbus_node.api.source import Source
+from kingbus_node.util.problems import Problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +138,12 @@ class Status:
     later_promotion: LastPromotion | None = None
     saved_errant: Sequence[SavedErrant] = ()
     config: ConfigStatus | None = None
+    reason_parts: Sequence[ProblemParts] = ()
+
+    def typed_reasons(self) -> list[str | Problem]:
+        """Return ``reasons``, with each one that the node has also sent in parts as a problem."""
+        problems = {str(parts.problem): parts.problem for parts in self.reason_parts}
+        return [problems.get(reason, reason) for reason in self.reasons]
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,8 +19,9 @@ from pathlib import Path
 from typing import Final, Self
 from urllib.parse import quote
 
+from kingbus_node.api.problem_parts import decode_problem
 from kingbus_node.util.pem import client_context
-from kingbus_node.util.problems import ProblemError
+from kingbus_node.util.problems import AnyCause, Problem, ProblemError, Text
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 
@@ -34,7 +35,11 @@ _STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE_HEADER`
 
 
 class AdminError(ProblemError):
-    """A request has failed. The message is for users."""
+    """A request has failed. The message is for users.
+
+    If a node has responded with an error, the problem's summary is that node's URL, and its cause is the node's own
+    problem. For a rejected command, both have the code that the node has sent.
+    """
 
 
 class NoResponseError(AdminError):
@@ -44,8 +49,8 @@ class NoResponseError(AdminError):
 class RefusedError(AdminError):
     """A node responded with the HTTP status `status`, which is below 500."""
 
-    def __init__(self, message: str, status: int) -> None:
-        super().__init__(message)
+    def __init__(self, summary: Text, status: int, *, code: str = "", cause: AnyCause = "", advice: Text = "") -> None:
+        super().__init__(summary, code=code, cause=cause, advice=advice)
         self.status = status
 
 
@@ -176,57 +181,74 @@ class AdminConnection:
         self, method: str, path: str, body: Mapping[str, object] | None, seconds: float | None
     ) -> Iterator[http.client.HTTPResponse]:
         data = None if body is None else json.dumps(body).encode()
-        headers = {"Accept": "application/json", "Connection": "close"}
-        headers[USER_HEADER] = quote(reported_user()[:_MAX_USER], safe="@", errors="replace")
-        if data is not None:
-            headers["Content-Type"] = "application/json"
-        if self._token:
-            headers["Authorization"] = authorization(self._token)
+        headers = self._headers(has_body=data is not None)
         self._unreachable = {}
         self._stale_nodes = {}
         self.stale = ""
         timeout = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
-        for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
-            connected = False
-            last = attempt == nodes
-            if last:
+        for attempt in range(nodes + 1):
+            is_fallback = attempt == nodes  # no node is up to date, so use the first one that has responded
+            has_untried_nodes = attempt < nodes - 1
+            if is_fallback:
                 self._stale_nodes.pop(self._prefer(next(iter(self._stale_nodes))))
             with contextlib.ExitStack() as opened:
+                is_connected = False
                 try:
-                    connection, base = self._connection(_CONNECT_TIMEOUT if attempt < nodes - 1 else self._timeout)
+                    connection, base = self._connection(_CONNECT_TIMEOUT if has_untried_nodes else self._timeout)
                     opened.enter_context(contextlib.closing(connection))
                     connection.connect()
-                    connected = True
+                    is_connected = True
                     connection.sock.settimeout(timeout)
                     connection.request(method, base + path, data, headers)
                     response = opened.enter_context(connection.getresponse())
                 except (OSError, http.client.HTTPException) as error:
                     self._unreachable[self.url] = error
-                    exhausted = last or (attempt == nodes - 1 and not self._stale_nodes)
-                    if exhausted or (connected and method != "GET"):
+                    has_other_nodes = not is_fallback and (has_untried_nodes or bool(self._stale_nodes))
+                    command_may_have_arrived = is_connected and method != "GET"
+                    if command_may_have_arrived or not has_other_nodes:
                         raise self._no_response_error() from error
-                    self._urls.append(self._urls.pop(0))
+                    self._turn_to_next_node()
+                    continue
+                if not is_fallback and self._skip_if_stale(method, response):
                     continue
                 stale = response.headers.get(_STALE, "")
-                can_resend = method == "GET" or response.status == HTTPStatus.SERVICE_UNAVAILABLE
-                if stale and can_resend and nodes > 1 and not last:
-                    self._stale_nodes[self.url] = stale
-                    self._urls.append(self._urls.pop(0))
-                    continue
-                self.stale = stale and f"{self.url} may be out of date: {stale}"
+                self.stale = f"{self.url} may be out of date: {stale}" if stale else ""
                 if response.status >= 300:
                     raise self._error_of(response)
                 yield response
                 return
 
+    def _headers(self, *, has_body: bool) -> dict[str, str]:
+        headers = {"Accept": "application/json", "Connection": "close"}
+        headers[USER_HEADER] = quote(reported_user()[:_MAX_USER], safe="@", errors="replace")
+        if has_body:
+            headers["Content-Type"] = "application/json"
+        if self._token:
+            headers["Authorization"] = authorization(self._token)
+        return headers
+
+    def _skip_if_stale(self, method: str, response: http.client.HTTPResponse) -> bool:
+        """Turn to the next node if this one may be out of date and has changed nothing. Return True if so."""
+        stale = response.headers.get(_STALE, "")
+        can_resend = method == "GET" or response.status == HTTPStatus.SERVICE_UNAVAILABLE
+        if not stale or not can_resend or len(self._urls) == 1:
+            return False
+        self._stale_nodes[self.url] = stale
+        self._turn_to_next_node()
+        return True
+
+    def _turn_to_next_node(self) -> None:
+        self._urls.append(self._urls.pop(0))
+
     def _error_of(self, response: http.client.HTTPResponse) -> AdminError:
         if response.status == HTTPStatus.UNAUTHORIZED:
-            return AccessDeniedError(f"{self.url}: {self._unauthorized_message()}", response.status)
-        message = f"{self.url}: {_error_detail(response)}"
-        if response.status == HTTPStatus.FORBIDDEN:
-            return AccessDeniedError(message, response.status)
-        return NoResponseError(message) if response.status >= 500 else RefusedError(message, response.status)
+            return AccessDeniedError(self.url, response.status, cause=self._unauthorized_message())
+        problem = _problem_in(response)
+        if response.status >= 500:
+            return NoResponseError(self.url, code=problem.code, cause=problem)
+        kind = AccessDeniedError if response.status == HTTPStatus.FORBIDDEN else RefusedError
+        return kind(self.url, response.status, code=problem.code, cause=problem)
 
     def _prefer(self, url: str) -> str:
         self._urls.remove(url)
@@ -283,11 +305,12 @@ class AdminConnection:
         return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{hint}")
 
 
-def _error_detail(response: http.client.HTTPResponse) -> str:
-    """Return the message of an error response: the ``detail`` of its JSON body, or else the HTTP status."""
+def _problem_in(response: http.client.HTTPResponse) -> Problem:
+    """Return the problem of an error response: from its ``parts``, or else its ``detail``, or else the HTTP status."""
     try:
-        problem: object = json.loads(response.read())
+        body: object = json.loads(response.read())
     except (ValueError, OSError, http.client.HTTPException):
-        problem = None
-    detail = problem.get("detail") if isinstance(problem, dict) else None
-    return str(detail or f"HTTP {response.status} {response.reason}")
+        body = None
+    members = body if isinstance(body, dict) else {}
+    detail = str(members.get("detail") or f"HTTP {response.status} {response.reason}")
+    return decode_problem(members.get("parts"), detail) or Problem(str(members.get("code") or ""), detail)

@@ -1,4 +1,4 @@
-"""The problems behind a health state, merged and summarized."""
+"""The problems behind a health state: their type, their form in JSON, and how they are merged and summarized."""
 
 from __future__ import annotations
 
@@ -7,10 +7,28 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus_node.util import older_nodes
+from kingbus_node.api.problem_parts import ProblemParts
+from kingbus_node.util import older_nodes, typed_json
+from kingbus_node.util.problems import Message, Problem, Text
 
 SUMMARY_LENGTH: Final = 95
 """With its label and the health state, the first line of `kingbus status` then has at most 120 characters."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatusProblem(Problem):
+    """A problem that affects the cluster's health. Its code is a `ProblemCode`, or empty if an older node has sent it.
+
+    :ivar nodes: the nodes that it is about; none if it concerns the source or the whole cluster
+    """
+
+    nodes: Sequence[str] = ()
+
+    @property
+    def message(self) -> Message:
+        """The whole problem in one line: ``nodes: summary: cause. Advice``."""
+        facts = Message.join(": ", filter(None, (", ".join(self.nodes), self.summary, self.cause)))
+        return Message(facts, ". ", self.advice) if self.advice else facts
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,58 +39,112 @@ class Finding:
     reason: str = ""
     advice: str = ""
     nodes: Sequence[str] = ()
+    code: str = ""
+    parts: ProblemParts | None = None
+
+    @classmethod
+    def of(cls, problem: StatusProblem) -> Finding:
+        """Return the form in which a problem is sent. It has `parts` only if they say more than its texts."""
+        has_parts = bool(problem.message.commands) or isinstance(problem.cause, Problem)
+        return cls(
+            summary=str(problem.summary),
+            reason=str(problem.cause),
+            advice=str(problem.advice),
+            nodes=list(problem.nodes),
+            code=str(problem.code),
+            parts=ProblemParts.of(problem) if has_parts else None,
+        )
+
+    @property
+    def problem(self) -> StatusProblem:
+        """The problem that was sent. Parts that do not add up to the texts are a later release's, and are not used."""
+        from_texts = StatusProblem(self.code, self.summary, self.reason, self.advice, self.nodes)
+        if self.parts is None:
+            return from_texts
+        typed = self.parts.problem
+        from_parts = StatusProblem(self.code, typed.summary, typed.cause, typed.advice, self.nodes)
+        return from_parts if str(from_parts) == str(from_texts) else from_texts
 
     def __str__(self) -> str:
-        line = ": ".join(filter(None, (", ".join(self.nodes), self.summary, self.reason)))
-        return f"{line}. {self.advice}" if self.advice else line
+        return str(self.problem)
 
 
-def merge(findings: Iterable[Finding]) -> list[Finding]:
-    """Combine the findings that several nodes share, and state each reason and each piece of advice once."""
-    given = list(findings)
-    merged: dict[tuple[str, str], Finding] = {}
-    first_summary: dict[str, str] = {}  # by reason
-    for finding in given:
-        reason = finding.reason
-        for other in given:  # a consequence often ends with its cause, which has a finding of its own
-            if other.reason and other.summary != finding.summary:
-                reason = reason.removesuffix(f": {other.reason}").replace(f": {other.reason}; ", "; ")
-        if first_summary.setdefault(reason, finding.summary) != finding.summary:
-            reason = ""
-        key = (finding.summary, reason)
+def problems_of(health: object) -> list[StatusProblem]:
+    """Return the problems of a `Health` in JSON form. A node of an older release sends only ``text``."""
+    if not isinstance(health, dict) or health.get("state") == "healthy":
+        return []
+    if listed := health.get("findings"):
+        return [typed_json.decode(Finding, item).problem for item in listed]
+    from_text = older_nodes.split_health(str(health.get("text")))
+    return [StatusProblem("", summary, reason) for summary, reason in from_text]
+
+
+def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
+    """Combine the problems that several nodes share, and state each cause and each piece of advice once.
+
+    Parts are compared by what they say and not by their code, so that the problems of an older node are merged too.
+    """
+    given = list(problems)
+    merged: dict[tuple[str, str], StatusProblem] = {}  # by summary and cause
+    first_summary: dict[str, str] = {}  # by cause
+    for problem in given:
+        summary = str(problem.summary)
+        cause = _own_cause(problem, given)
+        if first_summary.setdefault(str(cause), summary) != summary:
+            cause = ""  # an earlier problem states it
+        key = (summary, str(cause))
         if key not in merged:
-            repeated = any(finding.advice == other.advice for other in merged.values())
-            merged[key] = replace(finding, reason=reason, advice="" if repeated else finding.advice)
-        merged[key] = replace(merged[key], nodes=sorted({*merged[key].nodes, *finding.nodes}))
+            is_repeated = any(str(problem.advice) == str(other.advice) for other in merged.values())
+            merged[key] = replace(problem, cause=cause, advice="" if is_repeated else problem.advice)
+        merged[key] = replace(merged[key], nodes=sorted({*merged[key].nodes, *problem.nodes}))
     return list(merged.values())
 
 
-def summarize(findings: Sequence[Finding]) -> str:
-    """Return one line of at most `SUMMARY_LENGTH` characters about the first finding, which must exist. It counts all
+def _own_cause(problem: StatusProblem, problems: Sequence[StatusProblem]) -> Text | Problem:
+    """Return a problem's cause without the deeper causes that other problems state.
+
+    For example, a node serves no replicas because it has no binlogs, and has none because the source refuses the
+    login. The refusal is also the cause of the problem with the source, and is stated only there.
+    """
+    cause = problem.cause
+    for other in problems:
+        if other.cause and str(other.summary) != str(problem.summary):
+            cause = _without_deeper_cause(cause, str(other.cause))
+    return cause
+
+
+def _without_deeper_cause(cause: Text | Problem, stated: str) -> Text | Problem:
+    if isinstance(cause, Problem):
+        deeper = "" if str(cause.cause) == stated else _without_deeper_cause(cause.cause, stated)
+        return replace(cause, cause=deeper)
+    if isinstance(cause, str):
+        return older_nodes.without_cause(cause, stated)
+    return cause
+
+
+def summarize(problems: Sequence[StatusProblem]) -> str:
+    """Return one line of at most `SUMMARY_LENGTH` characters about the first problem, which must exist. It counts all
     the others, because each of them is listed.
     """
-    first = findings[0]
-    if len(findings) == 1 and shorten(str(first)) == str(first):
+    first = problems[0]
+    if len(problems) == 1 and shorten(str(first)) == str(first):
         return str(first)
-    nodes = sorted({node for finding in findings if finding.summary == first.summary for node in finding.nodes})
-    others = len(findings) - 1
-    more = f" (and {others} more {'problem' if others == 1 else 'problems'})" if others else ""
+    summary = str(first.summary)
+    nodes = sorted({node for problem in problems if str(problem.summary) == summary for node in problem.nodes})
+    more = _count_others(len(problems) - 1)
     limit = SUMMARY_LENGTH - len(more)
-    line = ": ".join(filter(None, (", ".join(nodes), first.summary)))
+    line = ": ".join(filter(None, (", ".join(nodes), summary)))
     if len(line) > limit and nodes:
-        line = f"{len(nodes)} {'node' if len(nodes) == 1 else 'nodes'}: {first.summary}"
+        line = f"{len(nodes)} {'node' if len(nodes) == 1 else 'nodes'}: {summary}"
     return shorten(line, limit) + more
+
+
+def _count_others(count: int) -> str:
+    if not count:
+        return ""
+    return f" (and {count} more {'problem' if count == 1 else 'problems'})"
 
 
 def shorten(text: str, limit: int = SUMMARY_LENGTH) -> str:
     """Return `text` as one line of at most `limit` characters. Cut between words, never inside a link."""
     return textwrap.shorten(text, limit, placeholder="…", break_on_hyphens=False)
-
-
-def findings_of(health: object) -> list[Finding]:
-    """Return the findings of a `Health` in JSON form. A node of an older release sends only ``text``."""
-    if not isinstance(health, dict) or health.get("state") == "healthy":
-        return []
-    if listed := health.get("findings"):
-        return [Finding(item["summary"], item["reason"], item["advice"], item["nodes"]) for item in listed]
-    return [Finding(*problem) for problem in older_nodes.split_health(str(health.get("text")))]

@@ -17,6 +17,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE
 from kingbus_node.cli.typed import remember_words
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
+from kingbus_node.util.suggestions import Suggestion, suggest
 from kingbus_node.util.system import is_linux, needs_linux
 
 _MODULES: Final = {
@@ -108,9 +109,9 @@ def _keep_whole_summaries(command: click.Command) -> None:
             _keep_whole_summaries(subcommand)
 
 
-def _require_linux(command: str) -> None:
+def _require_linux(command: Suggestion) -> None:
     if not is_linux():
-        raise click.ClickException(f"{needs_linux(f'`kingbus {command}`')}. Run it on a Linux host or in a container")
+        raise click.ClickException(f"{needs_linux(str(command))}. Run it on a Linux host or in a container")
 
 
 @click.group(cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
@@ -135,7 +136,7 @@ def node(path: Path) -> None:
 
     SIGTERM and SIGINT shut it down gracefully, with exit code 0. A second signal stops it at once.
     """
-    _require_linux("node")
+    _require_linux(suggest("node"))
     with needs_node_extra(), loading_modules():
         from kingbus_node.jobs.cluster_files.host_copy import follow_shared_files
         from kingbus_node.kube.read_token import use_mounted_read_token
@@ -186,13 +187,17 @@ def demo(flavor: str, seconds: float | None, failover: bool, recover: bool) -> N
     """
     if failover and recover:
         raise click.UsageError("give only one of --failover and --restore")
-    _require_linux("demo")
+    _require_linux(suggest("demo"))
     with needs_node_extra():
         from kingbus_node.binlog.constants import Flavor
         from kingbus_node.demo.failover import FailoverDemo
         from kingbus_node.demo.leader_loss import LeaderLossDemo
         from kingbus_node.demo.recovery import RecoveryDemo
 
-    scenario = RecoveryDemo if recover else FailoverDemo if failover else LeaderLossDemo
-    default_seconds = 4 if recover or failover else 10
-    sys.exit(scenario(seconds or default_seconds).run(Flavor(flavor)))
+    if recover:
+        scenario: RecoveryDemo | FailoverDemo | LeaderLossDemo = RecoveryDemo(seconds or 4)
+    elif failover:
+        scenario = FailoverDemo(seconds or 4)
+    else:
+        scenario = LeaderLossDemo(seconds or 10)
+    sys.exit(scenario.run(Flavor(flavor)))

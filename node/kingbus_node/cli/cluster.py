@@ -12,8 +12,10 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import BootstrapResult, Member
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import archive_option
-from kingbus_node.cli.output import Format, Report, output_option, print_result, show, text
+from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 MEMBER_COLUMNS = ("member", "address", "role", "durable up to", "connected", "priority", "admin")
 
@@ -196,7 +198,7 @@ def show_leader(client: AdminClient, form: Format) -> None:
     """Show which node is the leader, and the Raft term, a number that grows with each election."""
     status = client.status(local=True)
     if status.leader is None:
-        raise click.ClickException("there is no leader: run `kingbus status` for the reason")
+        raise click.ClickException(printable(Message("there is no leader: run ", suggest("status"), " for the reason")))
     address, admin = next(((one.address, one.admin) for one in status.members if one.role == "leader"), (None, None))
     response = {"leader": status.leader, "term": status.term, "address": address, "admin": admin}
     show(response, form, Report().pairs({name.title(): text(value) for name, value in response.items()}))

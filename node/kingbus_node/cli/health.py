@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import asdict
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.cluster import Health
-from kingbus_node.api.findings import Finding, findings_of, merge, shorten, summarize
+from kingbus_node.api.findings import StatusProblem, merge, problems_of, shorten, summarize
 from kingbus_node.cli.output import printable, text
+from kingbus_node.util import older_nodes, typed_json
+from kingbus_node.util.problems import Message, Problem, Text
 
 _FIRST_LINE: Final = 110
 """The longest first line of an error. A prefix such as ``Unknown:`` keeps it within 120 characters."""
@@ -27,47 +29,68 @@ class HealthLines:
 
     def __init__(self, health: Health | None, *, skipped: str = "") -> None:
         """`skipped` describes the nodes that the client could not use, which make the cluster at best degraded."""
-        self.state, self.text = (text(health.state), text(health.text)) if health else ("-", "-")
-        findings = findings_of(asdict(health)) if health else []
+        self.state = text(health.state) if health else "-"
+        self.text = text(health.text) if health else "-"
+        problems = problems_of(typed_json.encode(health))
         if skipped:
-            findings.insert(0, Finding(skipped))
-            healthy = self.state == "healthy"
-            self.state, self.text = ("degraded", skipped) if healthy else (self.state, f"{skipped}; {self.text}")
-        findings = merge(findings)
-        # Escape first: it lengthens the line, and shortening that afterwards would cut off the count of problems.
-        summary = summarize([_escaped(finding) for finding in findings]) if findings else shorten(self.text)
+            problems.insert(0, StatusProblem("", skipped))
+            if self.state == "healthy":
+                self.state = "degraded"
+                self.text = skipped
+            else:
+                self.text = f"{skipped}; {self.text}"
+        problems = merge(problems)
+        # Render first: it lengthens the line, and shortening that afterwards would cut off the count of problems.
+        summary = summarize([_rendered(problem) for problem in problems]) if problems else shorten(self.text)
         self.headline = f"{self.state.capitalize()}: {summary}"
-        self.details = [line for finding in findings if (line := printable(str(finding))) != summary]
-        self._printed = "; ".join(map(str, findings))
+        self.details = [line for line in map(printable, problems) if line != summary]
+        self._printed = "; ".join(map(str, problems))
 
-    def join_unprinted(self, reasons: Iterable[str]) -> str:
-        """Join `reasons` for a later row of the status, without the text that was already printed."""
+    def join_unprinted(self, reasons: Iterable[str | Problem]) -> str:
+        """Join `reasons` for a later row of the status, without the problems and causes that were already printed."""
         shown = []
         for reason in reasons:
-            clauses = reason.split(": ")
-            # A reason often ends with the error that caused it, which may have been printed on its own.
-            end = next(at for at in range(len(clauses) + 1) if self._was_printed(": ".join(clauses[at:])))
-            if not self._was_printed(new := ": ".join(clauses[:end])):
+            problem = _as_problem(reason)
+            new = self._without_printed_cause(problem)
+            if not self._was_printed(problem) and not self._was_printed(new):
                 shown.append(new)
                 self._printed += f"; {reason}"
-        return printable("; ".join(shown), lines=True)
+        return printable(Message.join("; ", shown), lines=True)
 
-    def _was_printed(self, clauses: str) -> bool:
-        """Return whether `clauses` were printed as whole clauses, not just as a part of one."""
+    def _without_printed_cause(self, problem: Problem) -> Problem:
+        """Follow a problem's causes, and leave out the first one that was printed, with all deeper ones."""
+        if self._was_printed(problem.cause):
+            return replace(problem, cause="")
+        return replace(problem, cause=self._without_printed_cause(_as_problem(problem.cause)))
+
+    def _was_printed(self, fact: Text | Problem) -> bool:
+        """Return whether a problem or a cause was printed as whole clauses, not just as a part of one."""
+        clauses = str(fact)
         return not clauses or bool(re.search(rf"(?:^|[:;] ){re.escape(clauses)}(?:$|[:;.] )", self._printed))
 
 
-def _escaped(finding: Finding) -> Finding:
-    nodes = [printable(node) for node in finding.nodes]
-    return Finding(printable(finding.summary), printable(finding.reason), printable(finding.advice), nodes)
+def _as_problem(reason: Text | Problem) -> Problem:
+    return reason if isinstance(reason, Problem) else older_nodes.read_problem(str(reason))
 
 
-def break_first_line(message: str) -> str:
-    """Escape an error message, and break an overlong first line, preferably at the end of a clause."""
-    message = printable(message, lines=True)
+def _rendered(problem: StatusProblem) -> StatusProblem:
+    """Return a problem with each part as this user sees it."""
+    nodes = [printable(node) for node in problem.nodes]
+    summary = printable(problem.summary)
+    return StatusProblem(problem.code, summary, printable(problem.cause), printable(problem.advice), nodes)
+
+
+def break_first_line(error: Text | Exception) -> str:
+    """Render an error, and break an overlong first line, preferably at the end of a clause."""
+    message = printable(error, lines=True)
     if len(message.partition("\n")[0]) <= _FIRST_LINE:
         return message
-    start = message[: _FIRST_LINE + 1]
-    ends = [match.start() for match in _CLAUSE_END.finditer(start)]
-    end = ends[-1] if ends else start.rfind(" ") if " " in start else _FIRST_LINE
+    end = _end_of_line(message[: _FIRST_LINE + 1])
     return f"{message[:end]}\n{message[end:].lstrip()}"
+
+
+def _end_of_line(start: str) -> int:
+    """Return where to break a line that begins with `start`: after its last clause, or else after its last word."""
+    if clause_ends := [match.start() for match in _CLAUSE_END.finditer(start)]:
+        return clause_ends[-1]
+    return start.rfind(" ") if " " in start else _FIRST_LINE

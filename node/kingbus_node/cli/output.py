@@ -112,16 +112,15 @@ class Report:
     def __init__(self) -> None:
         self._parts: list[tuple[RenderableType, str]] = []
 
-    def pairs(self, values: Mapping[str, str]) -> Report:
+    def pairs(self, values: Mapping[str, problems.Text]) -> Report:
         """Add one ``name  value`` line for each item. No value can start another line."""
-        # MySQL writes a GTID set with a line break after each comma.
-        values = {name: printable(value.replace(",\n", ",")) for name, value in values.items()}
+        cells = {name: _one_line(value) for name, value in values.items()}
         grid = Table.grid(padding=(0, 2))
         grid.add_column(style="bold")
         grid.add_column(overflow="fold")
-        for name, value in values.items():
-            grid.add_row(name, _styled(_with_wrapping_points(value)))
-        self._parts.append((grid, _aligned([[name, value] for name, value in values.items()])))
+        for name, cell in cells.items():
+            grid.add_row(name, _styled(_with_wrapping_points(cell)))
+        self._parts.append((grid, _aligned([[name, cell] for name, cell in cells.items()])))
         return self
 
     def table(
@@ -183,6 +182,11 @@ def print_outcome(fields: Mapping[str, object], lines: Iterable[problems.Text], 
         click.echo(f"-- {printable(line)}" if dry_run else printable(line))
 
 
+def _one_line(value: problems.Text) -> str:
+    """Render a value for a row. MySQL writes a GTID set with a line break after each comma, which is left out."""
+    return printable(value.replace(",\n", ",") if isinstance(value, str) else value)
+
+
 def _with_wrapping_points(value: str) -> str:
     """Add a space after each comma, so that a long GTID set wraps there. In a command, that would split a word."""
     may_have_command = "`" in value or " --" in value
@@ -202,7 +206,11 @@ def text(value: object) -> str:
     """Format any value, escaped with `printable`. An unknown or empty value becomes ``-``."""
     if value is None or value == "":
         return "-"
-    return ("yes" if value else "no") if isinstance(value, bool) else printable(str(value), lines=True)
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, problems.Message):
+        return printable(value, lines=True) or "-"
+    return printable(str(value), lines=True)
 
 
 def size(value: int | None) -> str:

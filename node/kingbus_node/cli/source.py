@@ -30,6 +30,8 @@ from kingbus_node.cli.status import (
 )
 from kingbus_node.cli.typed import spelling
 from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 TLS_MODES = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
 
@@ -213,7 +215,7 @@ def stop_source(client: AdminClient) -> None:
     before = client.status().source
     client.stop_source()
     if before.semi_sync and before.waits:
-        warning = "Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`"
+        warning = Message("Warning: the source uses semi-sync, so its commits may wait until ", suggest("source start"))
         click.echo(printable(warning), err=True)
 
 

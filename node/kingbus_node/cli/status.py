@@ -41,6 +41,7 @@ from kingbus_node.cli.output import (
 )
 from kingbus_node.cli.replicas import add_connected
 from kingbus_node.util.listing import counted
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 
@@ -72,7 +73,7 @@ def status(client: AdminClient, form: Format, watch: bool, check: bool, interval
         else:
             _show(client, form)
     except AdminError as error:
-        raise click.ClickException(break_first_line(str(error))) from error
+        raise click.ClickException(break_first_line(error)) from error
 
 
 def _show(client: AdminClient, form: Format) -> None:
@@ -88,9 +89,7 @@ def _check(client: AdminClient, form: Format) -> NoReturn:
         verdict = client.status().verdict
     except AdminError as error:
         state, code = ("down", 2) if isinstance(error, NoResponseError) else ("unknown", 3)
-        print_result(
-            {"state": state, "text": str(error)}, form, f"{state.capitalize()}: {break_first_line(str(error))}"
-        )
+        print_result({"state": state, "text": str(error)}, form, f"{state.capitalize()}: {break_first_line(error)}")
         sys.exit(code)
     health = HealthLines(verdict, skipped=client.skipped)
     lines = [health.headline, *(f"- {line}" for line in health.details)]
@@ -120,7 +119,7 @@ def _view(client: AdminClient) -> RenderableType:
     try:
         return report(client.status(disconnected=True)).renderable
     except AdminError as error:
-        return Text(break_first_line(str(error)), style="bold red")
+        return Text(break_first_line(error), style="bold red")
 
 
 def report(status: Status) -> Report:
@@ -163,7 +162,7 @@ def report(status: Status) -> Report:
     add_connected(result, [replica for replica in status.replicas if replica.connected])
     missing = _disconnected_rows([replica for replica in status.replicas if not replica.connected])
     if status.silent:
-        missing["No response"] = f"{', '.join(status.silent)}: replicas connected there are not shown"
+        missing["No response"] = Message(", ".join(status.silent), ": replicas connected there are not shown")
     return result.pairs(missing) if missing else result
 
 
@@ -217,7 +216,10 @@ def _protection_rows(protected: Protection | None, health: HealthLines) -> dict[
     if protected is None or protected.state == "off":
         return {}
     reasons = health.join_unprinted(protected.reasons)
-    answer = "yes" if protected.state == "protected" else f"no: {reasons}" if reasons else "no"
+    if protected.state == "protected":
+        answer = "yes"
+    else:
+        answer = f"no: {reasons}" if reasons else "no"
     return {"Protected": answer, **failover_time_rows(protected)}
 
 
@@ -267,16 +269,14 @@ def _promotion_rows(failover: LastFailover | None, promotion: LastPromotion | No
     return rows
 
 
-def _saved_errant_rows(saved: Sequence[SavedErrant]) -> dict[str, str]:
+def _saved_errant_rows(saved: Sequence[SavedErrant]) -> dict[str, Message]:
     """Name the newest file of errant transactions that has not been dismissed."""
     if not (waiting := [one for one in saved if not one.dismissed]):
         return {}
     *others, newest = waiting
-    more = f". For {len(others)} more, run `kingbus source errant list`" if others else ""
-    return {
-        "Undone": f"{counted(newest.transactions, 'errant transaction')} of {newest.server}, saved "
-        f"{saved_where(newest)}: {suggest('source errant fetch', newest.id)}{more}"
-    }
+    undone = f"{counted(newest.transactions, 'errant transaction')} of {newest.server}, saved {saved_where(newest)}: "
+    more = Message(f". For {len(others)} more, run ", suggest("source errant list")) if others else ""
+    return {"Undone": Message(undone, suggest("source errant fetch", newest.id), more)}
 
 
 def saved_where(saved: SavedErrant) -> str:
@@ -299,18 +299,19 @@ def _passthrough_rows(connections: QueryConnections | None) -> dict[str, str]:
     return {"Pass-through": f"{connections.open} of {connections.limit} connections from this node to the source"}
 
 
-def _disconnected_rows(replicas: Sequence[Replica]) -> dict[str, str]:
+def _disconnected_rows(replicas: Sequence[Replica]) -> dict[str, Message]:
     """Summarize the disconnected replicas. A refused one stays stopped until an administrator restarts it."""
     if not replicas:
         return {}
-    refused = [replica.id for replica in replicas if replica.error]
-    remedy = "fix the error, then restart replication there. For one that is gone, run `kingbus replicas forget`"
-    errors = {"Refused": f"{', '.join(refused)}: {remedy}"} if refused else {}
-    return {"Disconnected": f"{counted(len(replicas), 'replica')}: see `kingbus replicas list --all`", **errors}
+    rows = {"Disconnected": Message(f"{counted(len(replicas), 'replica')}: see ", suggest("replicas list", "--all"))}
+    if refused := [replica.id for replica in replicas if replica.error]:
+        remedy = "fix the error, then restart replication there. For one that is gone, run "
+        rows["Refused"] = Message(", ".join(refused), ": ", remedy, suggest("replicas forget"))
+    return rows
 
 
 def _format_ready(status: Status, health: HealthLines) -> str:
-    reasons = health.join_unprinted(status.reasons)
+    reasons = health.join_unprinted(status.typed_reasons())
     return text(status.ready) + (f" ({reasons})" if reasons else "")
 
 

@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
+from kingbus_node.api.problem_parts import decode_problem, encode_problem
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import AUDIT
@@ -28,6 +29,7 @@ from kingbus_node.util import audit, typed_json
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.audit import AuditEntry, Result
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import AnyCause, Message, Problem, Text
 
 logger = logging.getLogger(__name__)
 
@@ -43,8 +45,8 @@ T = TypeVar("T")
 class LeaderlessError(CommandRejected):
     """The command was not started because no leader is available. It can be retried shortly."""
 
-    def __init__(self, detail: str, leader: str | None) -> None:
-        super().__init__(detail, Rejection.UNAVAILABLE, retryable=True, leader=leader)
+    def __init__(self, summary: Text, leader: str | None, *, cause: AnyCause = "") -> None:
+        super().__init__(summary, Rejection.UNAVAILABLE, cause=cause, retryable=True, leader=leader)
 
 
 class LeaderForwarder:
@@ -95,11 +97,11 @@ class LeaderForwarder:
         cluster = self._cluster
         leader = cluster.leader
         if leader is None:
-            reason = cluster.waiting_for or cluster.suspended
-            text = "this command needs a leader, and this node knows of none" + (f": {reason}" if reason else "")
+            summary = "this command needs a leader, and this node knows of none"
+            reason = cluster.waiting_for or cluster.suspended or ""
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
-                raise CommandRejected(text, Rejection.UNAVAILABLE, leader=None)
-            raise LeaderlessError(text, None)
+                raise CommandRejected(summary, Rejection.UNAVAILABLE, cause=reason, leader=None)
+            raise LeaderlessError(summary, None, cause=reason)
         request: list[object] = [name, arguments, options, next(iter(self._own_proofs()), "")]
         entry = audit.current()
         if entry is not None and AUDIT in cluster.info_of(leader):  # an earlier release would refuse the command
@@ -107,21 +109,29 @@ class LeaderForwarder:
         try:
             response = rpc.call_leader(cluster, self._stream, request, self._timeout, _LeaderChanged(cluster, leader))
         except rpc.NoResponseError as error:
-            raise _leader_lost(str(error)) from error
+            raise _leader_lost(Message(error)) from error
         except rpc.UnsupportedRequestError as error:
             raise CommandRejected(
-                f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
+                f"cannot forward the command to the leader {leader}, so send it there directly",
                 Rejection.REMOTE_FAILED,
+                cause=error,
                 leader=leader,
             ) from error
         except rpc.RpcError as error:
-            raise LeaderlessError(f"cannot forward the command to the leader {leader}: {error}", leader) from error
+            raise LeaderlessError(f"cannot forward the command to the leader {leader}", leader, cause=error) from error
+        return self._result_of(name, response, leader)
+
+    def _result_of(self, name: str, response: object, leader: str) -> object:
+        """Return the result in the leader's response to the command `name`, or raise its rejection."""
         match response:
             case {"answer": result, "index": int(index)}:
-                cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
+                self._cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
                 return adapter(self._return_types[name]).validate_python(result)
-            case {"declined": [int(kind), str(text), dict(extra)]}:
-                raise CommandRejected(text, Rejection(kind), **extra)
+            case {"declined": [int(kind), str(text), dict(extra)], **others}:
+                problem = decode_problem(others.get("parts"), text) or Problem("", text)  # older leaders send only text
+                raise CommandRejected(
+                    problem.summary, Rejection(kind), cause=problem.cause, advice=problem.advice, **extra
+                )
             case {"leads": False, "begun": False}:
                 raise LeaderlessError(f"{leader} is no longer the leader: try again", None)
             case {"leads": False}:
@@ -189,7 +199,9 @@ def _forwarded_entry(name: str, arguments: Sequence[object], extras: Sequence[ob
 
 
 def _declined(rejection: CommandRejected) -> object:
-    return {"declined": [rejection.kind.value, str(rejection), rejection.extra]}
+    """Return the response for a rejection. Older nodes accept another key in it, but not a fourth item in the list."""
+    declined = [rejection.kind.value, str(rejection), rejection.extra]
+    return {"declined": declined, "parts": encode_problem(rejection.problem)}
 
 
 class _LeaderChanged:
@@ -215,18 +227,16 @@ def leadership_errors() -> Iterator[None]:
     try:
         yield
     except OutcomeUnknownError as error:
-        raise _leader_lost(str(error)) from error
+        raise _leader_lost(Message(error)) from error
     except NotLeaderError as error:
-        raise LeaderlessError(str(error), error.leader) from error
+        raise LeaderlessError(Message(error), error.leader) from error
 
 
-def outcome_unknown(reason: str) -> CommandRejected:
+def outcome_unknown(reason: Text) -> CommandRejected:
     """Return the error for a command that was started but whose outcome is unknown."""
-    return CommandRejected(
-        f"{reason}. The command may have taken effect, or may still: check before you repeat it",
-        Rejection.REMOTE_FAILED,
-    )
+    advice = "The command may have taken effect, or may still: check before you repeat it"
+    return CommandRejected(reason, Rejection.REMOTE_FAILED, advice=advice)
 
 
-def _leader_lost(reason: str) -> CommandRejected:
-    return outcome_unknown(f"the leader was lost while it ran the command: {reason}")
+def _leader_lost(reason: Text) -> CommandRejected:
+    return outcome_unknown(Message("the leader was lost while it ran the command: ", reason))

@@ -21,6 +21,8 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 STREAM = "kitchen"
 
@@ -82,11 +84,14 @@ def test_leader_runs_command_and_returns_result_or_rejection(kitchens: list[Kitc
         kitchen.forward(kitchen.stir)
     assert leader.baked == ["bread", "stirred"] * 3
     assert [other.baked for other in others] == [[], []]
-    leader.refusal = CommandRejected("no flour", missing="500 g")
+    leader.refusal = CommandRejected(
+        "no flour", cause=OSError("eaten"), advice=Message("See ", suggest("status")), missing="500 g"
+    )
     for kitchen in kitchens:
         with pytest.raises(CommandRejected, match="no flour") as rejected:
             kitchen.forward(kitchen.bake, ["bread"])
         assert (rejected.value.kind, rejected.value.extra) == (Rejection.CONFLICT, {"missing": "500 g"})
+        assert rejected.value.problem == leader.refusal.problem
         with pytest.raises(LookupError):  # also on the leader, or an unregistered command would go unnoticed
             kitchen.forward(lambda: None)
 

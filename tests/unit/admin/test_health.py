@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import inspect
 import time
 from dataclasses import asdict, replace
 
 import pytest
 from unit.admin.fakes import STATUS
 
+from kingbus_node.admin import health as health_module
+from kingbus_node.admin import peers
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.api.cluster import ConfigStatus, CopyProgress, Member, Status
 from kingbus_node.api.failover import NextFailover, Protection, ServerHealth
+from kingbus_node.api.problem_codes import ProblemCode
+from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.source import Source, SourceRetention, WaitsFor
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.outlook import BEHIND
 from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
+from kingbus_node.util.problems import Problem
+from kingbus_node.util.suggestions import suggest
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),
@@ -223,11 +230,49 @@ CASES: list[tuple[Status, str, str]] = [
 ]
 
 
+def codes(status):
+    return [finding.code for finding in assess(status).findings]
+
+
 @pytest.mark.parametrize(("status", "state", "text"), CASES)
 def test_health_text_names_the_problem_and_the_remedy(status: Status, state: str, text: str) -> None:
     health = assess(status)
     assert (health.state, health.text) == (state, text)
     assert 0 < len(health.summary) <= 95
+    assert {finding.code for finding in health.findings} <= set(ProblemCode)
+
+
+def test_every_code_is_reported_by_a_check():
+    checks = inspect.getsource(health_module) + inspect.getsource(peers)
+    assert [code for code in ProblemCode if f"ProblemCode.{code.name}" not in checks] == []
+
+
+def test_finding_keeps_its_code_and_its_typed_commands_when_nodes_are_combined():
+    servers = [ServerHealth("[::1]:3306", "former source", "detached")]
+    (finding,) = combine([asdict(assess(replace(HEALTHY, servers=servers)))]).findings
+    assert finding.code == ProblemCode.SERVER_DETACHED
+    assert finding.problem.message.commands == [suggest("source rejoin", "[::1]:3306")]
+    assert finding.advice.startswith("Run `kingbus source rejoin '[::1]:3306'`, or")
+
+
+def test_finding_of_an_older_node_is_merged_with_the_same_typed_one():
+    full = replace(FOLLOWER, suspended="full", storage=replace(STATUS.storage, low_on_space=True))
+    older = asdict(assess(replace(full, node="node-3")))
+    older["findings"] = [{key: older["findings"][0][key] for key in ("summary", "reason", "advice", "nodes")}]
+    (finding,) = combine([asdict(assess(full)), older]).findings
+    assert (finding.code, finding.nodes) == (ProblemCode.DISK_FULL, ["node-2", "node-3"])
+    (finding,) = combine([older]).findings
+    assert (finding.code, finding.parts, finding.advice) == ("", None, FREE_SPACE)
+
+
+def test_cause_that_another_problem_states_is_left_out_of_a_typed_reason():
+    reason = Problem("no_binlogs", "no binlogs yet", "Access denied")
+    unready = replace(FOLLOWER, ready=False, reasons=[str(reason)], reason_parts=[ProblemParts.of(reason)])
+    leader = replace(HEALTHY, source=replace(REFUSED, error="Access denied"))
+    assert assess(unready).findings[0].problem.cause == reason
+    refused, not_serving = combine(asdict(assess(status)) for status in (leader, unready)).findings
+    assert (refused.code, refused.reason) == (ProblemCode.SOURCE_REFUSED, "Access denied")
+    assert (not_serving.code, not_serving.problem.cause) == (ProblemCode.NOT_SERVING, replace(reason, cause=""))
 
 
 def test_reasons_for_an_unprotected_source_are_one_finding_that_repeats_no_cause():
@@ -242,21 +287,21 @@ def test_reasons_for_an_unprotected_source_are_one_finding_that_repeats_no_cause
 @pytest.mark.parametrize(
     ("others", "first"),
     [
-        ([], "the candidate db2:3306 is down"),
-        ([ServerHealth("db3:3306", "candidate", "up")], "the source is not protected"),
+        ([], ProblemCode.SERVER_DOWN),
+        ([ServerHealth("db3:3306", "candidate", "up")], ProblemCode.SOURCE_UNPROTECTED),
     ],
 )
 def test_dead_candidate_comes_first_if_it_is_why_the_source_is_unprotected(others, first):
     servers = [ServerHealth("db2:3306", "candidate", "down", "timed out"), *others]
     findings = assess(replace(HEALTHY, servers=servers, protected=Protection("unprotected", ["a reason"]))).findings
     assert len(findings) == 2
-    assert findings[0].summary.startswith(first)
+    assert findings[0].code == first
 
 
 def test_full_disk_comes_before_the_replication_that_it_stops():
     source = replace(REFUSED, state="connecting", cause=Cause.NO_SPACE)
     status = replace(HEALTHY, source=source, suspended="full", storage=replace(STATUS.storage, low_on_space=True))
-    assert [finding.summary for finding in assess(status).findings] == ["cannot store new binlogs", NO_SPACE]
+    assert codes(status) == [ProblemCode.DISK_FULL, ProblemCode.REPLICATION_OUT_OF_SPACE]
 
 
 def test_cluster_is_not_healthy_if_only_followers_have_assessed_it():
@@ -330,13 +375,13 @@ def test_health_round_trips_over_rpc_in_old_and_new_format():
 
 @pytest.mark.parametrize(("mode", "warns"), [("off", False), ("manual", True), ("automatic", True)])
 def test_lost_quorum_says_that_commits_hang_if_failover_is_on(mode, warns):
-    health = assess(replace(FOLLOWER, quorum=False, cluster_id="a", failover=mode))
-    assert (health.state, "commits on the source hang" in health.text) == ("down", warns)
+    status = replace(FOLLOWER, quorum=False, cluster_id="a", failover=mode)
+    assert (assess(status).state, ProblemCode.COMMITS_WAIT_FOR_QUORUM in codes(status)) == ("down", warns)
 
 
 def test_node_without_a_vote_does_not_advise_restoring_a_majority():
-    health = assess(replace(FOLLOWER, role="learner", quorum=False, cluster_id="a", failover="manual"))
-    assert "majority" not in health.text
+    status = replace(FOLLOWER, role="learner", quorum=False, cluster_id="a", failover="manual")
+    assert codes(status) == [ProblemCode.NO_QUORUM]
 
 
 @pytest.mark.parametrize(
@@ -368,5 +413,5 @@ def test_turning_semi_sync_off_is_not_advised_for_a_source_that_is_being_replace
 def test_restarted_source_that_has_admitted_no_client_is_not_said_to_have_unacknowledged_commits():
     restarted = replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, waits=False))
     fenced = replace(restarted, protected=Protection("unprotected", ["a reason", Reason.WAS_PROTECTED]))
-    assert "may exist only there" in str(assess(restarted).findings)
-    assert "may exist only there" not in str(assess(fenced).findings)
+    assert ProblemCode.SEMI_SYNC_OFF in codes(restarted)
+    assert ProblemCode.SEMI_SYNC_OFF not in codes(fenced)

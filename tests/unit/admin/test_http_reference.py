@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import json
 from collections.abc import Mapping
+from itertools import pairwise
 from typing import Any
 
 from support import golden
@@ -15,7 +18,9 @@ from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
 from kingbus_node.admin.server import AdminServer
+from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 DOCS = ROOT / "docs/reference"
 
@@ -39,13 +44,39 @@ reference is available as OpenAPI at `/openapi.json`.
   `X-Kingbus-User`, as percent-encoded UTF-8.
 - **Bodies** are JSON of at most 64 KiB, also once a `Content-Encoding` of gzip, deflate or zstd is decoded.
 - **Errors** are RFC 9457 problem details (`application/problem+json`). `detail` is the message. Some errors have more
-  fields: `missing` (GTIDs that a new source lacks), `leader`, `reasons` (why a node is not ready).
+  fields: `missing` (GTIDs that a new source lacks), `leader`, `reasons` (why a node is not ready). A rejected command
+  also has a [`code` and `parts`](#rejected-commands).
+- **Problems** that make the cluster degraded or down are the [findings](#finding) of the status. Tell them apart by
+  their [code](#problem-codes), because their wording may change.
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.
 - **Former names** of paths, parameters and request fields still work, and OpenAPI lists them as deprecated. The
   command line sends them, so that it works with a node of any release.
 
 | request | purpose | handled by | token |
 |---|---|---|---|
+"""
+REJECTIONS = """\
+## Rejected commands
+
+The problem details of a command that a node or the leader has rejected have two more fields. Nodes of earlier releases
+send neither. If only the leader runs an earlier release, `parts` holds `detail` as one text.
+
+| field | type | description |
+|---|---|---|
+| `code` | string | The kind of rejection, from the table below. |
+| `parts` | [ProblemParts](#problemparts) | `detail` in parts, with each suggested command as a list of words. |
+
+| code | status |
+|---|---|
+"""
+PROBLEM_CODES = """\
+## Problem codes
+
+Each [finding](#finding) has one of these codes. Later releases may add codes, but rename none. The code is empty if a
+node of an earlier release has reported the finding, or has merged the status.
+
+| code | meaning |
+|---|---|
 """
 HANDLER = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
 TOKEN = {Access.PUBLIC: "none", Access.READ: "read-only", Access.ADMIN: "admin"}
@@ -97,6 +128,23 @@ def described(schema: Mapping[str, object], label: str = "") -> str:
     return "\n\n".join(map(golden.filled, text.split("\n\n")))
 
 
+def rejections() -> str:
+    rows = (f"| `{CommandRejected('', kind).problem.code}` | {kind.value} |" for kind in Rejection)
+    return REJECTIONS + "\n".join(rows)
+
+
+def problem_codes() -> str:
+    """Return the section that lists each code with the docstring that follows it in the source."""
+    (definition,) = ast.parse(inspect.getsource(ProblemCode)).body
+    meanings = {}
+    for pair in pairwise(definition.body):
+        match pair:
+            case ast.Assign([ast.Name(name)]), ast.Expr(ast.Constant(str(text))):
+                meanings[name] = " ".join(text.split())
+    assert meanings.keys() == ProblemCode.__members__.keys(), "give each code in api/problem_codes.py a docstring"
+    return PROBLEM_CODES + "\n".join(f"| `{code}` | {meanings[code.name]} |" for code in ProblemCode)
+
+
 def page(routes: list[Route]) -> str:
     parts: dict[str, Mapping[str, object]] = {}
     sections = []
@@ -118,7 +166,7 @@ def page(routes: list[Route]) -> str:
             lines += [described(route.body_schema, "Body: "), fields(route.body_schema)]
         lines.append(golden.filled(answer(route, parts)))
         sections.append("\n\n".join(line for line in lines if line))
-    sections.append("## Types")
+    sections += [rejections(), problem_codes(), "## Types"]
     sections += [f"### {name}\n\n{described(part)}\n\n{fields(part)}".rstrip() for name, part in sorted(parts.items())]
     return INTRODUCTION + table(routes) + "\n\n" + "\n\n".join(sections) + "\n"
 

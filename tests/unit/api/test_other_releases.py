@@ -8,7 +8,7 @@ import pytest
 from unit.admin.fakes import STATUS
 from unit.cli.runner import run
 
-from kingbus_node.api import binlogs, cluster, failover, findings, replicas, source
+from kingbus_node.api import binlogs, cluster, failover, findings, problem_parts, replicas, source
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import Status
 from kingbus_node.api.connection import AdminError
@@ -22,7 +22,8 @@ REQUIRED = {
     "MissingTransactions": 6, "NextFailover": 2, "Primary": 4, "PromotionResult": 3, "Protection": 1, "PurgeResult": 3,
     "QueryConnections": 2, "ReaderAtRisk": 3, "RejoinCheck": 4, "RepairResult": 2, "Replica": 12, "SavedErrant": 9,
     "ServerHealth": 3, "Serving": 4, "Source": 7, "SourceDetails": 2, "SourceRetention": 7, "SourceSettings": 9,
-    "Status": 12, "Step": 1, "Storage": 5, "UserFilter": 3, "WayToContinue": 2,
+    "Status": 12, "Step": 1, "Storage": 5, "UserFilter": 3, "WayToContinue": 2, "MessagePart": 0,
+    "ProblemParts": 2,
 }  # fmt: skip
 """The number of fields that each type has had since the first release that sends it. None of these may grow."""
 REJOIN = {"state": "rebuilding", "promotion": 1, "time": 2}
@@ -33,7 +34,7 @@ def respond(monkeypatch, **changes):
 
 
 def test_new_fields_have_defaults():
-    modules = (binlogs, cluster, failover, findings, replicas, source)
+    modules = (binlogs, cluster, failover, findings, problem_parts, replicas, source)
     types = {name: kind for module in modules for name, kind in vars(module).items() if is_dataclass(kind)}
     required = {name: sum(field.default is MISSING for field in fields(types[name])) for name in REQUIRED}
     assert required == REQUIRED

@@ -12,10 +12,14 @@ from unit.cli.runner import run
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.api.cluster import Health
 from kingbus_node.api.failover import Protection
-from kingbus_node.api.findings import Finding
+from kingbus_node.api.findings import Finding, StatusProblem
+from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.source import Source
 from kingbus_node.cli.status import report
+from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE
 from kingbus_node.failover.protection import Reason
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 NO_KEY = (
     "db:3306 asks for the password: copy its public_key.pem (in its data directory; or see SHOW STATUS) and name the "
@@ -132,3 +136,16 @@ def test_newline_in_a_replicas_uuid_starts_no_line(connected):
         return report(replace(STATUS, replicas=[replica])).plain.splitlines()
 
     assert len(lines("a\nProtected  yes")) == len(lines("a"))
+
+
+def test_command_in_a_finding_is_spelt_for_the_plugin(monkeypatch):
+    advice = Message("Run ", suggest("source rejoin", "it's"))
+    findings = [Finding.of(StatusProblem(ProblemCode.SERVER_DETACHED, "db2 is not a replica", advice=advice))]
+    monkeypatch.setenv(PLUGIN_OPTIONS_VARIABLE, "-n shop")
+    printed = report(replace(STATUS, verdict=Health("degraded", "", findings=findings))).plain
+    assert """`kubectl kingbus source rejoin 'it'"'"'s' -n shop`""" in printed
+
+
+def test_error_with_very_many_colons_is_printed():
+    error = "a: " * 2000 + "b"
+    assert error in report(replace(STATUS, source=replace(REFUSED, error=error))).plain

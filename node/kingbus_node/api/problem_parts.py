@@ -1,0 +1,80 @@
+"""The form in which a `Problem` travels in JSON, so that the receiver can spell its commands for its own user.
+
+It always accompanies the problem's text, which is all that older releases send and read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from kingbus_node.util import typed_json
+from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.suggestions import Suggestion
+
+
+@dataclass(frozen=True, slots=True)
+class MessagePart:
+    """A piece of a message: either text or a command."""
+
+    text: str = ""
+    command: Sequence[str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemParts:
+    """A problem, with its commands as lists of words."""
+
+    code: str
+    summary: Sequence[MessagePart]
+    reason: Sequence[MessagePart] = ()
+    cause: ProblemParts | None = None
+    advice: Sequence[MessagePart] = ()
+
+    @classmethod
+    def of(cls, problem: Problem) -> ProblemParts:
+        code = str(problem.code)
+        summary = _to_parts(problem.summary)
+        advice = _to_parts(problem.advice)
+        if isinstance(problem.cause, Problem):
+            return cls(code, summary, reason=[], cause=cls.of(problem.cause), advice=advice)
+        return cls(code, summary, reason=_to_parts(problem.cause), advice=advice)
+
+    @property
+    def problem(self) -> Problem:
+        cause = _to_text(self.reason) if self.cause is None else self.cause.problem
+        return Problem(self.code, _to_text(self.summary), cause, _to_text(self.advice))
+
+
+def encode_problem(problem: Problem) -> object:
+    """Return the JSON value of a problem's parts."""
+    return typed_json.encode(ProblemParts.of(problem))
+
+
+def decode_problem(parts: object, text: str) -> Problem | None:
+    """Return the problem for which a node has sent `text`, from the JSON value of its parts.
+
+    Return None if there are no parts, or if they do not add up to `text`, as with a kind of part that only a later
+    release knows. The caller then shows the text.
+    """
+    try:
+        received: ProblemParts = typed_json.decode(ProblemParts, parts)
+    except TypeError:
+        return None
+    problem = received.problem
+    return problem if str(problem) == text else None
+
+
+def _to_parts(text: Text) -> list[MessagePart]:
+    parts = []
+    for part in Message(text).parts:
+        if isinstance(part, Suggestion):
+            parts.append(MessagePart(command=list(part.words)))
+        else:
+            parts.append(MessagePart(text=part))
+    return parts
+
+
+def _to_text(parts: Sequence[MessagePart]) -> Text:
+    message = Message(*(Suggestion(tuple(part.command)) if part.command else part.text for part in parts))
+    return message if message.commands else str(message)
