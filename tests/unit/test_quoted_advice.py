@@ -1,6 +1,7 @@
 """No message puts an unquoted value into a command or an option that it suggests.
 
-The rule reads each string together with its values, whether it takes them by f-string, `+`, `%` or `format`.
+The rule reads each string together with its values, whether it takes them by f-string, `+`, `%`, `format` or
+`Message`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ EXPECTS_A_WORD = re.compile(
          ) \Z""",
     re.VERBOSE,
 )
-QUOTING = ("shell_words", "shlex.quote", "len")
+QUOTING = ("shell_words", "shlex.quote", "len", "suggest")
 NOT_ADVICE = (
     "kingbus_node/demo/servers/",  # starts servers
     "kingbus_node/jobs/cluster_files/apply/machine.py",  # scripts, which quote their paths beforehand
@@ -31,7 +32,6 @@ NOT_ADVICE = (
 EXCEPTIONS = {
     # These messages repeat an option or a command that has failed.
     "api/connection.py": {"self._ca_file", "self._token_file"},
-    "cli/kubectl/dispatch.py": {"name"},
     "jobs/cluster_files/kubectl.py": {"' '.join(arguments[:3])"},
     "jobs/copies/inputs.py": {"password_file"},
     "jobs/copies/journal.py": {"note", "other"},
@@ -54,6 +54,8 @@ def pieces(node):
             return pieces(left) + pieces(right)
         case ast.BinOp(ast.Constant(value=str(text)), ast.Mod(), values):
             return filled(text, "%[srd]", getattr(values, "elts", [values]))
+        case ast.Call(ast.Name("Message"), values):
+            return [piece for value in values for piece in pieces(value)]
         case ast.Call(ast.Attribute(ast.Name("logger")), [ast.Constant(value=str(text)), *values]):
             return filled(text, r"%[.\d]*[srdfg]", values)
         case ast.Call(ast.Attribute(ast.Constant(value=str(text)), "format"), values, keywords):
@@ -114,6 +116,8 @@ def test_every_value_in_a_suggested_command_is_quoted():
         ("f\"add --table '{shell_words(name)}'\"", True),
         ('"add --table " + name', True),
         ('"add --table %s" % name', True),
+        ('Message("run ", suggest("restore"), " with --table ", name)', True),
+        ('Message("run ", suggest("restore"), " with --table ", shell_words(name))', False),
         ('"add --table {}".format(name)', True),
         ('logger.info("%s: run `kingbus source rejoin %s`", len(a), name)', True),
         ('f"run `. {directory}/env`"', True),

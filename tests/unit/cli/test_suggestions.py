@@ -1,18 +1,20 @@
-"""A suggested command can be pasted: it exists, is quoted, and reaches the cluster that the user has chosen."""
+"""A suggested command can be pasted: the CLI parses it, it is quoted, and it reaches the user's cluster."""
 
 from __future__ import annotations
 
+import argparse
 import ast
 import re
 import shlex
 from contextvars import copy_context
-from pathlib import Path
+from itertools import product
 
 import click
 import pytest
+from support.paths import ROOT
 
-import kingbus_node
 from kingbus_node.cli import main
+from kingbus_node.cli.kubectl.dispatch import parser as plugin_parser
 from kingbus_node.cli.output import escaped, printable
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options, remember_words
 from kingbus_node.util.suggestions import suggest
@@ -76,27 +78,256 @@ def test_command_in_a_pod_suggests_the_plugin_and_none_of_the_pods_files(monkeyp
     assert escaped(message) == message
 
 
+def sources(needle):
+    """Yield the path and the text of each module of the node and the operator in which a pattern occurs."""
+    for path in sorted([*ROOT.glob("node/kingbus_node/**/*.py"), *ROOT.glob("operator/kingbus_operator/**/*.py")]):
+        if re.search(needle, source := path.read_text()):
+            yield path.relative_to(ROOT).as_posix().partition("/")[2], source
+
+
+# Every call of `suggest` is parsed
+
+VALUE = "VALUE"
+"""Stands in for an argument that is not known until the program runs."""
+STAND_INS = {"str(original.name)": "promote"}
+"""A real word for each expression that names a command or an option, and that `spellings` cannot follow."""
+NAMED_WITH_AN_OPTION = (["restore", "--into"], ["restore", "--table"], ["backup", "create", "--command"])
+"""The forms of commands that messages only name, by an option without its value."""
+FOR_THE_PLUGIN = ("kingbus_operator/", "kingbus_node/cli/kubectl/")
+"""The plugin's parser sees the commands of these packages first, and those of each module that uses FOR_PLUGIN."""
+
+
+def spellings(node, variables):
+    """Return each list of words that an argument of `suggest` can stand for."""
+    match node:
+        case ast.Constant(value=value):
+            return [[str(value)]]
+        case ast.JoinedStr(values=[ast.Constant(value=str(start)), *_]) if start.startswith("--"):
+            return [[start + VALUE]]
+        case ast.IfExp(body=first, orelse=second):
+            return spellings(first, variables) + spellings(second, variables)
+        case ast.Name(id=name) if name in variables:
+            return spellings(variables[name], {})
+        case ast.Starred(value=value):
+            return unpacked_spellings(value, variables)
+    return [[STAND_INS.get(ast.unparse(node), VALUE)]]
+
+
+def unpacked_spellings(node, variables):
+    """Return each list of words that ``*node`` can stand for. None stands for any number of unknown words."""
+    match node:
+        case ast.List(elts=items) | ast.Tuple(elts=items):
+            return combined(items, variables)
+        case ast.IfExp(body=first, orelse=second) | ast.BoolOp(values=[first, second]):
+            return unpacked_spellings(first, variables) + unpacked_spellings(second, variables)
+        case ast.Name(id=name) if name in variables:
+            return unpacked_spellings(variables[name], {})
+    return [[None]]
+
+
+def combined(nodes, variables):
+    choices = product(*(spellings(node, variables) for node in nodes))
+    return [[word for words in choice for word in words] for choice in choices]
+
+
+def variables_in(scope):
+    """Return the value of each variable that a function assigns only once."""
+    nodes = list(ast.walk(scope))
+    stored = [node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+    stored += [node.arg for node in nodes if isinstance(node, ast.arg)]
+    values = {ast.unparse(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
+    return {name: value for name, value in values.items() if stored.count(name) == 1}
+
+
 def suggested_in(source):
-    """Yield the constant words of each command that a module's strings name, or that it builds with `suggest`."""
-    for node in ast.walk(ast.parse(source)):
+    """Yield the line and the words of each command that a module can build with `suggest`."""
+    nodes = list(ast.walk(ast.parse(source)))
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    for node in nodes:
         match node:
-            case ast.Call(func=ast.Name(id="suggest"), args=[ast.Constant(), *_]):
-                yield " ".join(one.value if isinstance(one, ast.Constant) else "VALUE" for one in node.args)
-            case ast.Constant(value=str(text)):
-                yield from re.findall(r"(?<!`)`kingbus ([a-z][^`]*)`", text)
-                assert not re.search(r"`kingbus [a-z][^`]*\Z", text), f"use suggest(), which quotes values: {text}"
+            case ast.Call(func=ast.Name(id="suggest") | ast.Attribute(attr="suggest")):
+                around = [one for one in functions if one.lineno <= node.lineno <= one.end_lineno]
+                for command, *arguments in combined(node.args, variables_in(around[0]) if around else {}):
+                    yield node.lineno, [*str(command).split(), *arguments]
 
 
-def test_every_suggested_command_and_option_exists():
-    sources = (path.read_text() for path in Path(kingbus_node.__file__).parent.rglob("*.py"))
-    lines = {
-        line for source in sources if re.search(r"[^`]`kingbus |suggest\(", source) for line in suggested_in(source)
-    }
-    assert len(lines) > 50
-    for line in sorted(lines):
-        command, words = main, line.split()
-        while isinstance(command, click.Group) and words and words[0].islower() and words[0][0] != "-":
-            command = command.get_command(click.Context(main), words.pop(0))
-        assert command is not None, line
-        options = {"--help", *(name for one in command.params for name in (*one.opts, *one.secondary_opts))}
-        assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options, line
+def parse(words, *, is_plugin):
+    """Parse a command line as the CLI or the plugin does, but run no callback. Raises click.UsageError.
+
+    It does not ask for required arguments, because a message may only name a command.
+    """
+    if is_plugin:
+        plugin = plugin_parser()
+        plugin.exit_on_error = False
+        try:
+            _, words = plugin.parse_known_args(words)
+        except argparse.ArgumentError as error:
+            raise click.UsageError(str(error)) from error
+        if words[:1] == ["logs"]:
+            return  # kubectl parses the rest
+    command = main
+    context = None
+    while True:
+        context = click.Context(command, context, **command.context_settings)
+        values, words, _ = command.make_parser(context).parse_args(list(words))
+        check_values(command, values, context)
+        if not words:
+            return
+        if not isinstance(command, click.Group):
+            raise click.UsageError(f"Got the surplus arguments {words}")
+        _, command, words = command.resolve_command(context, words)
+
+
+def check_values(command, values, context):
+    """Refuse an option that has taken the next option for its value, and a word that is none of the choices."""
+    for parameter in command.params:
+        given = values.get(parameter.name)
+        for value in given if isinstance(given, list | tuple) else [given]:
+            if not isinstance(value, str):
+                continue
+            if value.startswith("--"):
+                raise click.UsageError(f"{parameter.opts[0]} requires an argument")
+            if isinstance(parameter.type, click.Choice) and not value.isupper():
+                parameter.type.convert(value, parameter, context)
+
+
+def refusal_of(words, *, is_plugin):
+    """Return why a command is refused, or None if it is parsed with no word or one for each unknown list of words."""
+    if words in NAMED_WITH_AN_OPTION:
+        words = [*words, VALUE]
+    refusal = None
+    for choice in product(*([[], [VALUE]] if word is None else [[word]] for word in words)):
+        try:
+            parse([word for chosen in choice for word in chosen], is_plugin=is_plugin)
+        except click.UsageError as error:
+            refusal = refusal or error.format_message()
+        else:
+            return None
+    return refusal
+
+
+def test_every_suggested_command_is_parsed_by_the_cli():
+    refused = []
+    count = 0
+    for path, source in sources(r"\bsuggest\("):
+        is_plugin = path.startswith(FOR_THE_PLUGIN) or "FOR_PLUGIN" in source
+        for line, words in suggested_in(source):
+            count += 1
+            if refusal := refusal_of(words, is_plugin=is_plugin):
+                refused.append(f"{path}:{line}: {words}: {refusal}")
+    assert count > 100
+    assert not refused, "write commands and options as literals, or add to STAND_INS:\n" + "\n".join(refused)
+
+
+@pytest.mark.parametrize(
+    ("code", "is_plugin", "is_parsed"),
+    [
+        ('suggest("source rejoin", server, "--rebuild", "--from", donor)', False, True),
+        ('suggest("source rejoin")', False, True),
+        ('suggest("source")', False, True),
+        ('suggest("restore --into")', False, True),
+        ('suggest("backup list", "--help")', False, True),
+        ('suggest("binlogs purge", "--to", *names)', False, True),
+        ('suggest("status", f"--admin={url}", *options)', False, True),
+        ('suggest("source rejoice", server)', False, False),
+        ('suggest("sauce rejoin")', False, False),
+        ("suggest(command, server)", False, False),
+        ('suggest("source rejoin", server, "--rewound")', False, False),
+        ('suggest("source rejoin", server, "--rewind" if small else "--rebuilt")', False, False),
+        ('suggest("source rejoin", server, *(["--rewound"] if small else []))', False, False),
+        ('def f():\n option = "--rewound"\n return suggest("source rejoin", option)', False, False),
+        ('suggest("binlogs purge", "--to")', False, False),
+        ('suggest("binlogs purge", "--to", "--keep-archived")', False, False),
+        ('suggest("source rejoin", server, other)', False, False),
+        ('suggest("status", "-o", "xml")', False, False),
+        ('suggest("status", "-n", namespace)', False, False),
+        ('suggest("logs")', False, False),
+        ('suggest("status", "-n", namespace)', True, True),
+        ('suggest("logs", "--previous")', True, True),
+        ('suggest("status", "--pod")', True, False),
+        ('suggest("status", "--pods", pod)', True, False),
+    ],
+)
+def test_command_that_would_not_run_is_found(code, is_plugin, is_parsed):
+    refusals = [refusal_of(words, is_plugin=is_plugin) for _, words in suggested_in(code)]
+    assert refusals
+    assert (not any(refusals)) == is_parsed, refusals
+
+
+# No command is written as text
+
+NOT_MESSAGES = (
+    "kingbus_node/admin/descriptions.py",  # descriptions of schemas and metrics, and help texts
+    "kingbus_node/admin/metrics.py",
+    "kingbus_node/cli/examples.py",
+    "kingbus_node/jobs/cluster_files/setup/scripts.py",  # the text of generated scripts, CRDs and containers
+    "kingbus_node/jobs/recovery/restore/script_checks.py",
+    "kingbus_operator/api/",
+    "kingbus_operator/build/",
+)
+HELP_NAMES = re.compile(r"(?i)(^|_)(help|epilog|usage|description)$")
+"""The names of the keyword arguments and the constants that hold help texts and descriptions."""
+COMMAND_AS_TEXT = re.compile(
+    rf"""`(kubectl[ ])?kingbus[ ][\w{{-]                  # between backticks, also if a value follows
+       | (?<![\w/:.-]) (?<!--[ ]) kingbus[ ]({"|".join(main.list_commands(click.Context(main)))})\b
+    """,  # bare, unless it is an argument of `kubectl exec`
+    re.VERBOSE,
+)
+
+
+def commands_as_text(source):
+    """Yield the line of each string that has a command, other than a docstring, a help text or a file's comment."""
+    pending = [ast.parse(source)]
+    while pending:
+        match node := pending.pop():
+            case ast.Expr(value=ast.Constant()):
+                continue
+            case ast.keyword(arg=str(name)) | ast.AnnAssign(ast.Name(name)) | ast.Assign([ast.Name(name)]):
+                if HELP_NAMES.search(name):
+                    continue
+            case ast.Call(ast.Name(name)) if name.endswith("_option"):
+                continue  # it builds an option from a help text
+            case ast.JoinedStr() | ast.Constant(value=str()):
+                text = text_of(node)
+                if COMMAND_AS_TEXT.search(text) and not text.startswith(("#", "-- ")):
+                    yield node.lineno
+                    continue
+        pending += ast.iter_child_nodes(node)
+
+
+def text_of(node):
+    """Return the text of a string, with {} for each value of an f-string."""
+    if isinstance(node, ast.JoinedStr):
+        return "".join(map(text_of, node.values))
+    return node.value if isinstance(node, ast.Constant) else "{}"
+
+
+def test_no_message_has_a_command_as_text():
+    found = [
+        f"{path}:{line}"
+        for path, source in sources(r"(?<!``)kingbus[ ]")
+        if not path.startswith(NOT_MESSAGES)
+        for line in sorted(commands_as_text(source))
+    ]
+    assert not found, "build these commands with suggest(), and put them into a Message:\n" + "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    ("code", "is_found"),
+    [
+        ('fail("see `kingbus status`")', True),
+        ('fail("see `kubectl kingbus logs`")', True),
+        ('fail("see kingbus archive status")', True),
+        ('fail(f"run `kingbus {command}`")', True),
+        ('fail("run `kingbus "\n     "members add`")', True),
+        ("fail(f\"{x}{'; see `kingbus status`' if y else ''}\")", True),
+        ('fail(Message("see ", suggest("status")))', False),
+        ('fail("wait for `kubectl kingbus`, or install kingbus again")', False),
+        ('"""Runs `kingbus status`."""', False),
+        ('option(help="As for `kingbus status`.")', False),
+        ('_KEEP_HELP: Final = "As for `kingbus status`."', False),
+        ('write("# Written by `kingbus setup`.")', False),
+    ],
+)
+def test_command_as_text_is_told_from_other_strings(code, is_found):
+    assert any(commands_as_text(code)) == is_found
