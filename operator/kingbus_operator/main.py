@@ -124,10 +124,16 @@ class _JsonFormatter(logging.Formatter):
         return json.dumps(fields)
 
 
+def _is_relevant(record: logging.LogRecord) -> bool:
+    """Drop kopf's warning that it ignores signals outside the main thread. The operator handles them itself."""
+    return not (record.name.startswith("kopf.") and str(record.msg).startswith("OS signals are ignored"))
+
+
 def _set_up_logs(level: str, form: str) -> None:
     handler = logging.StreamHandler(sys.stderr)
     plain = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
     handler.setFormatter(_JsonFormatter() if form == "json" else plain)
+    handler.addFilter(_is_relevant)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     if level != "debug":
         logging.getLogger("kopf").setLevel(logging.WARNING)  # kopf logs every event at INFO

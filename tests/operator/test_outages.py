@@ -14,6 +14,7 @@ import pytest
 from support.kube.api import Namespace, install_crd, minimal_cluster
 from support.kube.binaries import ensure
 from support.kube.control_plane import ControlPlane, control_plane, kubeconfig
+from support.kube.deployed_operator import SYSTEM_NAMESPACE, run_operator
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
@@ -92,3 +93,22 @@ def test_standby_operator_takes_over_and_survives_api_server_restart(
     wait_until(lambda: is_made("third"), _DEADLINE, "the third cluster, after the outage", interval=0.2)
     assert holder() == left
     assert operators[left].poll() is None, "the same process"
+
+
+@pytest.mark.long
+def test_operator_starts_without_api_server_and_stops_during_an_outage(own_plane: ControlPlane, tmp_path: Path) -> None:
+    default = Namespace(own_plane, "default")
+    asyncio.run(Namespace(own_plane, SYSTEM_NAMESPACE).create())
+    own_plane.stop()
+    with run_operator(own_plane.admin, tmp_path / "operator") as operator:
+        wait_until(lambda: operator.status("/readyz") == 200, _DEADLINE, "the probe", found=operator.log.read_text)
+        own_plane.start()
+        default.post(minimal_cluster())
+        wait_until(
+            lambda: _quietly(lambda: default.get("StatefulSet", "orders")), _DEADLINE, "the cluster", interval=0.2
+        )
+
+        own_plane.stop()
+        assert operator.status("/healthz") == 200
+        operator.process.terminate()
+        assert operator.process.wait(25) == 0, "within the pod's grace period"

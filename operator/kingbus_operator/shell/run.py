@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import signal
+import threading
 from collections.abc import Sequence
 
 from kingbus_operator.kube.client import Api, login
@@ -13,7 +15,6 @@ from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.queue import Queue
 from kingbus_operator.shell.reconcile import Reconciler, Settings
 from kingbus_operator.shell.relist import relist
-from kingbus_operator.shell.signals import stop_on_signals
 from kingbus_operator.shell.watch import watch
 
 
@@ -21,8 +22,9 @@ async def run(settings: Settings, lease_namespace: str, namespaces: Sequence[str
     """Watch `namespaces`, or else all, until SIGTERM or SIGINT. `port` is for the probes. Raises LoginError."""
     configuration = await login()
     stop = asyncio.Event()
-    watching = asyncio.Event()
-    stop_on_signals(stop)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    watching = threading.Event()  # kopf sets it from its own thread
     metrics = Metrics()
     async with Api(configuration) as api, HttpNodes() as nodes:
         lease = Lease(api, lease_namespace, settings.instance)
@@ -41,7 +43,7 @@ async def run(settings: Settings, lease_namespace: str, namespaces: Sequence[str
 
         tasks = {
             asyncio.create_task(lease.run(gained, lost), name="lease"),
-            asyncio.create_task(watch(queue, configuration, namespaces, watching, stop), name="watches"),
+            asyncio.create_task(watch(queue, configuration, namespaces, watching), name="watches"),
             asyncio.create_task(relist(api, namespaces, queue, reconciler, metrics), name="relist"),
         }
 

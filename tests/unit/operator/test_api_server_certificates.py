@@ -20,7 +20,7 @@ from unit.operator.fake_api import FixedHandler
 from kingbus_node.kube.api import ApiError as NodeApiError
 from kingbus_node.kube.api import ServiceApi
 from kingbus_operator.kube.client import Api, ApiError, login
-from kingbus_operator.shell.watch import registry_for
+from kingbus_operator.shell.watch import credentials_for_kopf, session_for_kopf
 
 
 def write_certificates(directory):
@@ -85,9 +85,8 @@ async def as_operator(server, ca):
 
 
 async def as_kopf(server, ca):
-    (handler,) = registry_for(None, await logged_in(server, ca))._activities.get_all_handlers()
-    context = (await handler.fn()).as_ssl_context()
-    async with aiohttp.ClientSession() as session, session.get(server, ssl=context) as answer:
+    credentials = await credentials_for_kopf(await logged_in(server, ca))
+    async with session_for_kopf(credentials).aiohttp_session as session, session.get(server) as answer:
         return await answer.json(content_type=None)
 
 

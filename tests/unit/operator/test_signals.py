@@ -39,12 +39,14 @@ class RefusingServer(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Refusal)
         self.released = threading.Event()
+        self.paths: list[str] = []
 
 
 class _Refusal(BaseHTTPRequestHandler):
     server: RefusingServer
 
     def do_GET(self) -> None:
+        self.server.paths.append(self.path)
         self.server.released.wait()
         with suppress(ConnectionError):  # the operator may have exited already
             self.send_error(HTTPStatus.UNAUTHORIZED)
@@ -137,6 +139,7 @@ def operator(server: RefusingServer, tmp_path: Path) -> Iterator[OperatorProcess
 def test_sigterm_stops_operator_while_watching(operator: OperatorProcess) -> None:
     wait_until(operator.ready, _DEADLINE, "the operator to watch", found=operator.log.read_text)
     operator.stop_with(signal.SIGTERM)
+    assert "OS signals are ignored" not in operator.log.read_text()
 
 
 def test_sigterm_stops_operator_while_kopf_tears_down_watches(
@@ -156,6 +159,15 @@ def test_signal_stops_operator_between_watch_retries(
     what = "the watches to end"
     wait_until(lambda: operator.has_logged("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
     operator.stop_with(how)
+
+
+def test_rejected_token_is_tried_again_only_after_a_pause(server: RefusingServer, operator: OperatorProcess) -> None:
+    server.released.set()
+    what = "the watches to end"
+    wait_until(lambda: operator.has_logged("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
+    requests = server.paths.count("/api")  # the first request of kopf, and one that nothing else sends
+    assert requests <= 1
+    wait_until(lambda: server.paths.count("/api") > requests, _DEADLINE, "kopf to start again")
 
 
 def test_kopf_does_not_kill_operator_after_watch_failure(server: RefusingServer, tmp_path: Path) -> None:
