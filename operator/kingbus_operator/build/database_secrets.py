@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import string
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
 from typing import Final
 
 from cryptography import x509
@@ -14,8 +13,6 @@ from kingbus_node.util import pki
 from kingbus_operator.api.types import Json
 
 _PASSWORD_LENGTH: Final = 28  # a replica's password may have 32 characters
-_VALIDITY: Final = timedelta(days=3650)
-_BACKDATE: Final = timedelta(days=1)  # allows for clock skew
 
 
 def account_secret(namespace: str, name: str, user: str) -> Json:
@@ -28,10 +25,10 @@ def users_secret(namespace: str, name: str, user: str) -> Json:
     return _secret(namespace, name, "Opaque", {user: _new_password()})
 
 
-def certificate_secret(namespace: str, name: str, hosts: Sequence[str], now: datetime) -> Json:
+def certificate_secret(namespace: str, name: str, hosts: Sequence[str]) -> Json:
     """Build a Secret with a server certificate and its new CA. The CA's key is dropped, so it signs nothing else."""
-    validity = now - _BACKDATE, now + _VALIDITY
-    ca = pki.issue_ca(name, validity)
+    ca = pki.issue_ca(name)
+    validity = ca.certificate.not_valid_before_utc, ca.expiry
     server = pki.issue_leaf(ca, name, map(x509.DNSName, hosts), validity, pki.SERVER)
     files = {
         "ca.crt": pki.to_pem(ca.certificate),

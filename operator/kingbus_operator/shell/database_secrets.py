@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from datetime import UTC, datetime
 
 import click
 
@@ -36,7 +35,7 @@ def main(
     if users is not None:
         wanted.append(users_secret(namespace, *users))
     if certificate is not None:
-        wanted.append(certificate_secret(namespace, certificate, hosts, datetime.now(UTC)))
+        wanted.append(certificate_secret(namespace, certificate, hosts))
     try:
         asyncio.run(_create_missing(wanted))
     except (ApiError, LoginError) as error:
