@@ -19,7 +19,7 @@ SECTION = "docs/tasks/kubernetes-fill-servers.md", "## Run it"
 
 def test_documented_settings_start_a_job_only_where_servers_are_verified(namespace, monkeypatch) -> None:
     source = yaml.safe_load(blocks(*SECTION, "yaml")[0])["spec"]["source"]
-    empty = ServerView("mysql-2.mysql:3306", answers=True, may_be_empty=True, unfinished=False)
+    empty = ServerView("mysql-2.mysql:3306", may_be_empty=True, unfinished=False)
 
     async def scenario() -> None:
         body = with_field(minimal_cluster(replicas=1), "spec.access.usersSecretRef", {"name": "orders-replicas"})

@@ -1,3 +1,6 @@
-"""Small asynchronous clients of the Kubernetes API and of the nodes' admin API."""
+"""Small asynchronous clients of the Kubernetes API (`client`) and of the nodes' admin API (`nodes`).
+
+`node_status` turns a node's responses into the planner's views, after `lenient` has decoded them.
+"""
 
 from __future__ import annotations

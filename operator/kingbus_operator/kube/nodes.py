@@ -10,32 +10,17 @@ import json
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Self
 
 import aiohttp
 
-from kingbus_node.util.suggestions import FOR_PLUGIN
+from kingbus_node.api.cluster import BootstrapResult
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
 from kingbus_operator.kube.client import read
-from kingbus_operator.planning.observed import (
-    ArchiveView,
-    ConfigView,
-    MemberView,
-    NodeView,
-    RejoinView,
-    SavedErrantView,
-    ServerView,
-    SourceChangeView,
-    SourceView,
-    dig,
-    dig_list,
-    number,
-)
-
-_NODES = "-nodes."
-"""A substring of every pod's address, in any namespace: the end of the headless Service's name."""
+from kingbus_operator.kube.lenient import decode_leniently
+from kingbus_operator.kube.node_status import MAX_TEXT_LENGTH, bootstrap_warnings, node_view
+from kingbus_operator.planning.observed import NodeView
 
 _POLL_TIMEOUT = aiohttp.ClientTimeout(total=3)
 _COMMAND_TIMEOUT = aiohttp.ClientTimeout(total=60)
@@ -43,11 +28,6 @@ _MAX_RESPONSE_BYTES = 2 << 20
 """Maximum response size in bytes, enough for thousands of replicas. A tenant's image could send anything."""
 _MAX_VALUES = 60_000
 """Maximum number of JSON values in a response. A parsed ``[]`` takes thirty times the memory of its text."""
-_MAX_TEXT_LENGTH = 8192  # maximum length of any text that is passed on
-_MAX_WARNINGS = 3
-_MAX_ITEMS = 32
-_MAX_ITEM_LENGTH = 600
-_MAX_TIMESTAMP = 253402300799  # last second of the year 9999
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +66,7 @@ class HttpNodes:
             await self._session.close()
 
     async def poll(self, target: Target) -> NodeView:
+        """Read a node's status, and from a leader also the source settings."""
         status = await self._get(target, "/v1/status")
         settings: Mapping[str, object] = {}
         if status.get("role") == "leader" and status.get("quorum"):
@@ -95,7 +76,7 @@ class HttpNodes:
                 settings = {}  # it has just lost leadership, or has no source yet
         try:
             return node_view(status, settings, target.host)
-        except (TypeError, ValueError, AttributeError) as error:
+        except (TypeError, ValueError, RecursionError) as error:
             raise NodeError(f"{target.host} returned an invalid status: {error}") from error
 
     async def init(
@@ -114,10 +95,10 @@ class HttpNodes:
             body |= {"from_archive": True, "archive": archive.name}
         if continue_archive:
             body["continue_archive"] = True
-        response = await self._call(target, "POST", "/v1/init", body)
-        if dig(response, "fetching"):
+        result = decode_leniently(BootstrapResult, await self._call(target, "POST", "/v1/init", body))
+        if result.fetching:
             raise NodeError(f"{target.host} is still reading the archive")
-        return [*map(FOR_PLUGIN.message, filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS])))]
+        return bootstrap_warnings(result)
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         """Add a member, and wait until the change is in the log."""
@@ -193,189 +174,14 @@ class HttpNodes:
         return self._contexts[ca]
 
 
-def node_view(status: Mapping[str, object], settings: Mapping[str, object], host: str = "") -> NodeView:
-    """Parse ``GET /v1/status`` and a leader's ``GET /v1/source``. `host` is the node's verified host name."""
-    members = status.get("members")
-    lag = dig(status, "source", "lag_seconds")
-    semi_sync = dig(status, "source", "semi_sync")
-    stored = dig(settings, "settings")
-    configured = dig(stored, "endpoints")
-    state = _text(dig(status, "verdict", "state"))
-    text = _text(dig(status, "verdict", "summary") or dig(status, "verdict", "text"))  # older nodes have no summary
-    source = SourceView(
-        endpoint=_text(dig(status, "source", "endpoint")),
-        state=_text(dig(status, "source", "state")) or "connecting",
-        error=_text(dig(status, "source", "error")),
-        semi_sync=semi_sync if isinstance(semi_sync, bool) else None,
-        lag_seconds=float(lag) if isinstance(lag, int | float) else None,
-        configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
-        settings=stored if isinstance(stored, Mapping) else None,
-        missing=_text(dig(settings, "missing")),
-        warnings=tuple(map(str, dig_list(settings, "warnings"))),
-    )
-    return NodeView(
-        role=str(status.get("role")),
-        term=int(str(status.get("term", 0))),
-        leader=_text(status.get("leader")),
-        quorum=bool(status.get("quorum")),
-        ready=bool(status.get("ready")),
-        reasons=tuple(str(item)[:1000] for item in dig_list(status, "reasons")[:20]),
-        members=tuple(_member(member, host) for member in dig_list(members)[:100]),
-        source=source,
-        executed=_text(dig(status, "gtid", "executed")) or "",
-        purged=_text(dig(status, "gtid", "purged")) or "",
-        position=_text(dig(status, "gtid", "position")),
-        replicas=len(dig_list(status, "replicas")),
-        protected=_parse_protection(status.get("protected")),
-        failover_seconds=_seconds(dig(status, "protected", "failover_seconds")),
-        archive=_archive(status.get("archive")),
-        health=(state, FOR_PLUGIN.message(text)) if state and text else None,
-        version=_text(status.get("version")),
-        cluster=_text(status.get("cluster_id")) or "",
-        incarnation=_text(status.get("disk")) or "",
-        empty=status.get("cluster_id") == "" and not members and not status.get("last_index"),
-        last_index=number(status.get("last_index")),
-        last_term=number(status.get("last_term")),
-        suspended=None if status.get("copying") else _text(status.get("suspended")),
-        copied=number(dig(status, "copying", "done_bytes")),
-        changing_members=status.get("members_change") is True,
-        awaited_voters=number(status.get("awaited_voters")),
-        supports_filters=status.get("supports_filters") is True,
-        config=_config(status.get("config")),
-        servers=tuple(map(_server, _last(status.get("servers")))),
-        ignores_reads=any(dig(server, "takes_reads") is None for server in _last(status.get("servers"))),
-        source_change=_source_change(status),
-        failover_obstacle=_failover_obstacle(status.get("next_failover")),
-        rejoins=tuple(_rejoin(server) for server in _last(status.get("servers")) if dig(server, "rejoin")),
-        saved_errant=_saved_errant(status.get("saved_errant")),
-    )
-
-
-def _last(items: object) -> list[object]:
-    return dig_list(items)[-_MAX_ITEMS:]
-
-
-def _brief(item: object, *path: str) -> str:
-    """Return a text for a list in the BinlogCluster's status, which must stay small."""
-    return (_text(dig(item, *path)) or "")[:_MAX_ITEM_LENGTH]
-
-
-def _server(server: object) -> ServerView:
-    may_be_empty = dig(server, "may_be_empty")
-    return ServerView(
-        _brief(server, "server"),
-        answers=dig(server, "state") not in ("down", "unknown"),
-        may_be_empty=may_be_empty if isinstance(may_be_empty, bool) else None,
-        unfinished=dig(server, "unfinished") is True,
-        role=_brief(server, "role"),
-        state=_brief(server, "state"),
-        reads_only=dig(server, "reads_only") is True,
-        takes_reads=dig(server, "takes_reads") is True,
-        lag_seconds=_seconds(dig(server, "applied_lag_seconds")),
-        problem=FOR_PLUGIN.message(_brief(server, "error") or _brief(server, "obstacle")),
-    )
-
-
-def _source_change(status: Mapping[str, object]) -> SourceChangeView | None:
-    switchover = status.get("later_promotion")
-    last = switchover or status.get("last_failover")
-    if (time := _moment(dig(last, "time"))) is None:
-        return None
-    reason = None if switchover else _brief(last, "reason")
-    return SourceChangeView(time, _brief(last, "former"), _brief(last, "to"), reason)
-
-
-def _failover_obstacle(next_failover: object) -> str | None:
-    return FOR_PLUGIN.message(_brief(next_failover, "text")) if dig(next_failover, "state") == "blocked" else None
-
-
-def _rejoin(server: object) -> RejoinView:
-    state, reason, advice = (_brief(server, "rejoin", key) for key in ("state", "reason", "advice"))
-    return RejoinView(_brief(server, "server"), number(dig(server, "rejoin", "promotion")), state, reason, advice)
-
-
-def _saved_errant(items: object) -> tuple[SavedErrantView, ...] | None:
-    if items is None:
-        return None
-    return tuple(
-        SavedErrantView(
-            id=_brief(item, "id"),
-            server=_brief(item, "server"),
-            transactions=number(dig(item, "transactions")),
-            archive=_brief(item, "archive") or None,
-            nodes=tuple(str(node)[:63] for node in _last(dig(item, "nodes"))),
-        )
-        for item in _last(items)
-        if not dig(item, "dismissed")
-    )
-
-
-def _config(status: object) -> ConfigView | None:
-    if not isinstance(status, Mapping):
-        return None
-    return ConfigView(_text(status.get("file_sha256")) or "", _text(status.get("error")))
-
-
-def _parse_protection(status: object) -> tuple[str, str] | None:
-    state = _text(dig(status, "state"))
-    why = "; ".join(map(str, dig_list(status, "reasons")[:20]))
-    return None if state is None else (state, FOR_PLUGIN.message(why)[:_MAX_TEXT_LENGTH])
-
-
-def _archive(status: object) -> ArchiveView | None:
-    if not isinstance(status, Mapping):
-        return None
-    return ArchiveView(
-        url=_text(status.get("url")),
-        recoverable=_moment(status.get("recoverable")),
-        error=_text(status.get("trouble")) or _text(status.get("hole")),
-        last_backup=_moment(status.get("last_backup")),
-        last_backup_id=_text(status.get("last_backup_id")),
-        foreign=_text(", ".join(map(str, _last(status.get("foreign"))))),
-        choices=FOR_PLUGIN.message(_text(status.get("choices")) or ""),
-        awaits_source=status.get("awaits_source") is True,
-    )
-
-
-def _seconds(value: object) -> float | None:
-    """Return a duration, unless it is one that the API server would reject, such as NaN."""
-    return float(value) if isinstance(value, int | float) and 0 <= value < _MAX_TIMESTAMP else None
-
-
-def _moment(seconds: object) -> datetime | None:
-    if isinstance(seconds, int | float) and 0 < seconds < _MAX_TIMESTAMP:
-        return datetime.fromtimestamp(int(seconds), UTC)
-    return None
-
-
-def _member(member: Mapping[str, object], host: str) -> MemberView:
-    """Parse a member. Its pod name comes from its address, because a member reports its name only once it connects.
-
-    Pods of other clusters keep their full address, since their names may match ours when volumes were copied.
-    """
-    index = member.get("match_index")
-    address = str(member.get("address") or "")
-    pod, _, service = address.rpartition(":")[0].partition(".")
-    is_own = service == host.partition(".")[2]
-    return MemberView(
-        name=(pod if is_own else address) if _NODES in address else str(member.get("name")),
-        role=str(member.get("role")),
-        connected=bool(member.get("connected")),
-        index=index if isinstance(index, int) else None,
-        joining=bool(member.get("joining")),
-    )
-
-
-def _text(value: object) -> str | None:
-    return str(value)[:_MAX_TEXT_LENGTH] if value else None
-
-
 def _parse_error(status: int, text: str) -> NodeError:
-    detail = f"HTTP {status}"
-    missing = None
+    """Read an error response. Only one with a JSON object comes from the node itself, and so can be a refusal."""
     try:
         problem = json.loads(text)
-        detail, missing = _text(problem.get("detail")) or detail, _text(problem.get("missing"))
-    except (ValueError, AttributeError):
-        return NodeError(detail)
-    return NodeError(detail, refused=400 <= status < 500, missing=missing)
+    except ValueError:
+        problem = None
+    if not isinstance(problem, dict):
+        return NodeError(f"HTTP {status}")
+    detail = str(problem.get("detail") or f"HTTP {status}")[:MAX_TEXT_LENGTH]
+    missing = str(problem.get("missing") or "")[:MAX_TEXT_LENGTH]
+    return NodeError(detail, refused=400 <= status < 500, missing=missing or None)

@@ -78,7 +78,6 @@ class ServerView:
     """A managed database server."""
 
     server: str
-    answers: bool
     may_be_empty: bool | None  # None if not reported
     unfinished: bool  # whether a command is changing its data, or was interrupted
     role: str = "candidate"  # or source, or former source
@@ -87,6 +86,11 @@ class ServerView:
     takes_reads: bool = False
     lag_seconds: float | None = None  # None unless it is a replica
     problem: str = ""
+
+    @property
+    def answers(self) -> bool:
+        """Return whether the leader can reach the server."""
+        return self.state not in ("down", "unknown")
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from unit.operator.model import Model, desired, spec
 from unit.operator.statuses import status_of
 
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.plan import plan
 from kingbus_operator.planning.status import events
 

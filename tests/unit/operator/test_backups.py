@@ -18,7 +18,7 @@ from kingbus_operator.api.status import Status
 from kingbus_operator.build.common import selector
 from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.client import ApiError
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.backup_jobs import stall_reason
 from kingbus_operator.planning.observed import ArchiveView, dig
 

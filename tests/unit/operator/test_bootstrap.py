@@ -12,7 +12,7 @@ from unit.operator.model import NAME, Claim, Model, desired, disruptive, name, r
 
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import POD_NAME_LABEL
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import (
     Apply,
     BootstrapCluster,

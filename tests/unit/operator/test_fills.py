@@ -8,7 +8,7 @@ import pytest
 from unit.operator.builders import built, inputs
 
 from kingbus_node.cli.auto_fill import main
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.fills import plan_fill
 from kingbus_operator.planning.observed import JobView
 

@@ -17,7 +17,7 @@ from kingbus_node.serve.users import load_users
 from kingbus_operator.api.types import GTID_PATTERN, TABLE_PATTERN
 from kingbus_operator.build.configmap import USERS, users_file
 from kingbus_operator.build.statefulset import pod_template
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import Apply
 from kingbus_operator.planning.filtered_users import filters_supported
 from kingbus_operator.planning.observed import PodView

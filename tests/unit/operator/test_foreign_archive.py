@@ -10,7 +10,7 @@ from unit.operator.model import Model, desired, running
 from unit.operator.specs import ARCHIVE, BACKUPS
 from unit.operator.statuses import status_of, with_archive
 
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import BootstrapCluster
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.planning.status import events

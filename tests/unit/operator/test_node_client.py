@@ -25,7 +25,8 @@ from kingbus_operator.api.types import FromArchive
 from kingbus_operator.build.certificates import host_names, renew
 from kingbus_operator.build.common import Names
 from kingbus_operator.kube import nodes as module
-from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target, node_view
+from kingbus_operator.kube.node_status import node_view
+from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 
 NAMES = Names("orders", "shop")
 OTHER_CERTIFICATES = renew(None, "x", ("x",), datetime.now(UTC))

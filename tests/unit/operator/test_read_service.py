@@ -9,7 +9,7 @@ from unit.operator.model import Model, desired
 from unit.operator.specs import source
 
 from kingbus_node.api.failover import ServerHealth
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import EmptyReadService
 from kingbus_operator.planning.plan import plan
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unit.operator.model import spec
 
 from kingbus_operator.api.status import Status
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.rejoins import rejoin_status
 from kingbus_operator.planning.status import events
 

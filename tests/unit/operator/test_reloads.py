@@ -14,7 +14,7 @@ from kingbus_node.api.cluster import ConfigStatus
 from kingbus_node.config.live import needs_restart
 from kingbus_operator.build.configmap import node_config
 from kingbus_operator.build.statefulset import pod_template
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import RestartPod, SwitchSource, TransferLeadership
 from kingbus_operator.planning.observed import ConfigView
 from kingbus_operator.planning.plan import plan

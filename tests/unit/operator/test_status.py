@@ -12,7 +12,7 @@ from unit.operator.statuses import LATER, NOW, condition, status_of, with_archiv
 
 from kingbus_operator.api.status import Status
 from kingbus_operator.api.types import Json
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
 from kingbus_operator.planning.plan import Plan

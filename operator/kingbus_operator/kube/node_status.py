@@ -1,0 +1,271 @@
+"""Turns a node's responses into the views that the planner reads.
+
+A response is decoded into the types of `kingbus_node.api`, which the nodes use to write it. A tenant chooses the nodes'
+image, so whatever goes on into a BinlogCluster's status is limited in size. Nodes suggest commands as text, and some of
+these texts are respelt here for the kubectl plugin.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from kingbus_node.api.binlogs import ArchiveStatus
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Member, Status
+from kingbus_node.api.failover import AutomaticRejoin, LastFailover, NextFailover, Protection, SavedErrant, ServerHealth
+from kingbus_node.api.source import Source, SourceDetails
+from kingbus_node.util.suggestions import FOR_PLUGIN
+from kingbus_operator.kube.lenient import decode_leniently
+from kingbus_operator.planning.observed import (
+    ArchiveView,
+    ConfigView,
+    MemberView,
+    NodeView,
+    RejoinView,
+    SavedErrantView,
+    ServerView,
+    SourceChangeView,
+    SourceView,
+    dig,
+    dig_list,
+)
+
+_NODES = "-nodes."
+"""A substring of every pod's address, in any namespace: the end of the headless Service's name."""
+
+MAX_TEXT_LENGTH = 8192  # maximum length of any text that is passed on
+_MAX_WARNINGS = 3
+_MAX_MEMBERS = 100
+_MAX_REASONS = 20
+_MAX_REASON_LENGTH = 1000
+_MAX_ITEMS = 32  # of any other list
+_MAX_ITEM_LENGTH = 600
+_MAX_POD_NAME_LENGTH = 63
+_MAX_TIMESTAMP = 253402300799  # last second of the year 9999
+
+
+def node_view(response: Mapping[str, object], source_response: Mapping[str, object], host: str = "") -> NodeView:
+    """Read ``GET /v1/status`` and a leader's ``GET /v1/source``. `host` is the node's verified host name.
+
+    Raises TypeError if the term or a member is malformed. The decoded types give a default for a field that an earlier
+    release does not send, so `response` itself is asked where the difference matters.
+    """
+    _check_raft_state(response)
+    status = decode_leniently(Status, _with_short_lists(response))
+    raw_servers = dig_list(response, "servers")[-_MAX_ITEMS:]
+    return NodeView(
+        role=status.role,
+        term=status.term,
+        leader=_text(status.leader),
+        quorum=status.quorum,
+        ready=status.ready,
+        reasons=tuple(reason[:_MAX_REASON_LENGTH] for reason in status.reasons[:_MAX_REASONS]),
+        members=tuple(_member(member, host) for member in status.members),
+        source=_source(status.source, response, source_response),
+        executed=status.gtid.executed[:MAX_TEXT_LENGTH],
+        purged=status.gtid.purged[:MAX_TEXT_LENGTH],
+        position=_text(status.gtid.position),
+        replicas=len(dig_list(response, "replicas")),
+        protected=_protection(status.protected),
+        failover_seconds=None if status.protected is None else _seconds(status.protected.failover_seconds),
+        archive=_archive(status.archive),
+        health=_health(status.verdict),
+        version=_text(status.version),
+        cluster=status.cluster_id[:MAX_TEXT_LENGTH],
+        incarnation=status.disk[:MAX_TEXT_LENGTH],
+        empty=_is_empty(response),
+        last_index=status.last_index,
+        last_term=status.last_term,
+        suspended=_text(status.suspended) if status.copying is None else None,
+        copied=0 if status.copying is None else status.copying.done_bytes,
+        changing_members=status.members_change,
+        awaited_voters=status.awaited_voters,
+        supports_filters=status.supports_filters,
+        config=_config(status.config),
+        servers=_servers(status, raw_servers),
+        ignores_reads=any(dig(server, "takes_reads") is None for server in raw_servers),
+        source_change=_source_change(status),
+        failover_obstacle=_failover_obstacle(status.next_failover),
+        rejoins=tuple(_rejoin(one.server, one.rejoin) for one in status.servers if one.rejoin is not None),
+        saved_errant=None if response.get("saved_errant") is None else _undismissed_errant(status),
+    )
+
+
+def bootstrap_warnings(result: BootstrapResult) -> list[str]:
+    """Return the first warnings of a bootstrap, for its Event."""
+    return [FOR_PLUGIN.message(warning[:MAX_TEXT_LENGTH]) for warning in result.warnings[:_MAX_WARNINGS] if warning]
+
+
+def _check_raft_state(response: Mapping[str, object]) -> None:
+    """Refuse a malformed term or member. The operator counts the quorum by them, so no default can stand in."""
+    if not isinstance(response.get("term", 0), int):
+        raise TypeError("expected a number as the term")
+    if not all(isinstance(member, dict) for member in dig_list(response, "members")):
+        raise TypeError("expected an object for each member")
+
+
+def _with_short_lists(response: Mapping[str, object]) -> dict[str, object]:
+    """Cut the lists of records down to those that are used, so that a long list takes no time to decode."""
+    return {
+        **response,
+        "members": dig_list(response, "members")[:_MAX_MEMBERS],
+        "servers": dig_list(response, "servers")[-_MAX_ITEMS:],
+        "saved_errant": dig_list(response, "saved_errant")[-_MAX_ITEMS:],
+        "replicas": [],  # they are only counted
+        "losing": [],
+    }
+
+
+def _is_empty(response: Mapping[str, object]) -> bool:
+    """Return whether the node says that it has never belonged to a cluster. That allows a bootstrap, so neither a
+    missing cluster id (as of release 0.1.0) nor a malformed value counts as empty.
+    """
+    return response.get("cluster_id") == "" and not response.get("members") and not response.get("last_index")
+
+
+def _member(member: Member, host: str) -> MemberView:
+    """Name a member by the pod in its address, because a member reports its name only once it connects.
+
+    Pods of other clusters keep their full address, since their names may match ours when volumes were copied.
+    """
+    pod, _, service = member.address.rpartition(":")[0].partition(".")
+    if _NODES not in member.address:
+        name = member.name
+    elif service == host.partition(".")[2]:
+        name = pod
+    else:
+        name = member.address
+    return MemberView(name, member.role, member.connected, member.match_index, member.joining)
+
+
+def _source(source: Source, response: Mapping[str, object], source_response: Mapping[str, object]) -> SourceView:
+    details = decode_leniently(SourceDetails, source_response)
+    settings = source_response.get("settings")  # stays JSON, because it is compared with the body of a request
+    reports_semi_sync = isinstance(dig(response, "source", "semi_sync"), bool)
+    reports_endpoints = isinstance(dig(settings, "endpoints"), list)
+    return SourceView(
+        endpoint=_text(source.endpoint),
+        state=_text(source.state) or "connecting",
+        error=_text(source.error),
+        semi_sync=source.semi_sync if reports_semi_sync else None,
+        lag_seconds=None if source.lag_seconds is None else float(source.lag_seconds),
+        configured=tuple(details.settings.endpoints) if reports_endpoints else None,
+        settings=settings if isinstance(settings, Mapping) else None,
+        missing=_text(details.missing),
+        warnings=tuple(details.warnings),
+    )
+
+
+def _protection(protection: Protection | None) -> tuple[str, str] | None:
+    if protection is None or not protection.state:
+        return None
+    why = FOR_PLUGIN.message("; ".join(protection.reasons[:_MAX_REASONS]))
+    return protection.state[:MAX_TEXT_LENGTH], why[:MAX_TEXT_LENGTH]
+
+
+def _health(health: Health | None) -> tuple[str, str] | None:
+    if health is None:
+        return None
+    state = _text(health.state)
+    text = _text(health.summary or health.text)  # older nodes have no summary
+    return (state, FOR_PLUGIN.message(text)) if state and text else None
+
+
+def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
+    if archive is None:
+        return None
+    return ArchiveView(
+        url=_text(archive.url),
+        recoverable=_moment(archive.recoverable),
+        error=_text(archive.trouble or archive.hole),
+        last_backup=_moment(archive.last_backup),
+        last_backup_id=_text(archive.last_backup_id),
+        foreign=_text(", ".join(archive.foreign[-_MAX_ITEMS:])),
+        choices=FOR_PLUGIN.message(archive.choices[:MAX_TEXT_LENGTH]),
+        awaits_source=archive.awaits_source,
+    )
+
+
+def _config(config: ConfigStatus | None) -> ConfigView | None:
+    if config is None:
+        return None
+    return ConfigView(config.file_sha256[:MAX_TEXT_LENGTH], _text(config.error))
+
+
+def _servers(status: Status, raw_servers: list[object]) -> tuple[ServerView, ...]:
+    reports_emptiness = all(isinstance(dig(server, "may_be_empty"), bool) for server in raw_servers)
+    return tuple(_server(server, reports_emptiness=reports_emptiness) for server in status.servers)
+
+
+def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
+    return ServerView(
+        _brief(server.server),
+        may_be_empty=server.may_be_empty if reports_emptiness else None,
+        unfinished=server.unfinished,
+        role=_brief(server.role),
+        state=_brief(server.state),
+        reads_only=server.reads_only,
+        takes_reads=server.takes_reads,
+        lag_seconds=_seconds(server.applied_lag_seconds),
+        problem=FOR_PLUGIN.message(_brief(server.error or server.obstacle)),
+    )
+
+
+def _source_change(status: Status) -> SourceChangeView | None:
+    """Return the last promotion: a switchover after the last failover, or else that failover."""
+    last = status.later_promotion or status.last_failover
+    if last is None or (time := _moment(last.time)) is None:
+        return None
+    reason = _brief(last.reason) if isinstance(last, LastFailover) else None
+    return SourceChangeView(time, _brief(last.former), _brief(last.to), reason)
+
+
+def _failover_obstacle(next_failover: NextFailover | None) -> str | None:
+    if next_failover is None or next_failover.state != "blocked":
+        return None
+    return FOR_PLUGIN.message(_brief(next_failover.text))
+
+
+def _rejoin(server: str, rejoin: AutomaticRejoin) -> RejoinView:
+    return RejoinView(
+        server=_brief(server),
+        promotion=rejoin.promotion,
+        state=_brief(rejoin.state),
+        reason=_brief(rejoin.reason),
+        advice=_brief(rejoin.advice),
+    )
+
+
+def _undismissed_errant(status: Status) -> tuple[SavedErrantView, ...]:
+    return tuple(_saved_errant(saved) for saved in status.saved_errant if not saved.dismissed)
+
+
+def _saved_errant(saved: SavedErrant) -> SavedErrantView:
+    return SavedErrantView(
+        id=_brief(saved.id),
+        server=_brief(saved.server),
+        transactions=saved.transactions,
+        archive=_brief(saved.archive) if saved.archive else None,
+        nodes=tuple(node[:_MAX_POD_NAME_LENGTH] for node in saved.nodes[-_MAX_ITEMS:]),
+    )
+
+
+def _text(text: str | None) -> str | None:
+    """Return a text of limited length, or None for an empty one."""
+    return text[:MAX_TEXT_LENGTH] if text else None
+
+
+def _brief(text: str) -> str:
+    """Shorten a text for a list in the BinlogCluster's status, which must stay small."""
+    return text[:_MAX_ITEM_LENGTH]
+
+
+def _seconds(seconds: float | None) -> float | None:
+    """Return a duration, unless it is one that the API server would reject, such as NaN."""
+    return float(seconds) if seconds is not None and 0 <= seconds < _MAX_TIMESTAMP else None
+
+
+def _moment(seconds: float | None) -> datetime | None:
+    if seconds is not None and 0 < seconds < _MAX_TIMESTAMP:
+        return datetime.fromtimestamp(int(seconds), UTC)
+    return None
