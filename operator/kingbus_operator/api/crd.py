@@ -159,6 +159,7 @@ def _pod_schemas() -> dict[str, Json]:
 
 
 def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel] | None) -> Json:
+    """Convert pydantic's schema of one value. `nested` is the model of that value or of its items, if there is one."""
     if "x-pods" in schema:
         given = _pod_schemas()[str(schema["x-pods"])]
         assert isinstance(given["properties"], dict)
@@ -169,13 +170,22 @@ def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel
         (only,) = [option for option in options if option.get("type") != "null"]
         outer = {k: v for k, v in schema.items() if k not in ("anyOf", "default", "title", "description")}
         return _value({**only, **outer}, definitions, nested)
-    reference = schema.get("$ref")
-    if isinstance(reference, str):
-        target = definitions[reference.removeprefix("#/$defs/")]
-        if "properties" in target:
-            assert nested is not None
-            return _object(nested, target, definitions) | {k: v for k, v in schema.items() if k == "nullable"}
-        return _value({**target, **{k: v for k, v in schema.items() if k != "$ref"}}, definitions, None)
+    if "$ref" in schema:
+        return _referenced_value(schema, definitions, nested)
+    return _plain_value(schema, definitions, nested)
+
+
+def _referenced_value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel] | None) -> Json:
+    """Write out the model or the enum to which a schema refers."""
+    target = definitions[str(schema["$ref"]).removeprefix("#/$defs/")]
+    if "properties" in target:
+        assert nested is not None
+        return _object(nested, target, definitions) | {k: v for k, v in schema.items() if k == "nullable"}
+    return _value({**target, **{k: v for k, v in schema.items() if k != "$ref"}}, definitions, None)
+
+
+def _plain_value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel] | None) -> Json:
+    """Convert the schema of a scalar, a list or a map."""
     result = {key: schema[key] for key in _SCHEMA_KEYWORDS if key in schema}
     result |= {key: value for key, value in schema.items() if key.startswith("x-kubernetes-")}
     if schema["type"] == "string" and "const" in schema:
