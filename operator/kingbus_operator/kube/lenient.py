@@ -24,9 +24,10 @@ def decode_leniently(kind: type[_Record], response: object) -> _Record:
     A field that is missing or has the wrong type takes its default, or else the empty value of its type. An item of
     the wrong type is left out of its list. Unknown fields are ignored, and unknown states and roles are kept.
     """
-    values = dict(_empty_required_fields(kind))
+    record_type: type = kind  # mypy does not take a generic type for a key of the caches
+    values = dict(_empty_required_fields(record_type))
     if isinstance(response, dict):
-        for name, hint in _field_types(kind).items():
+        for name, hint in _field_types(record_type).items():
             if name in response:
                 with suppress(TypeError):
                     values[name] = _decode_value(hint, response[name])

@@ -16,13 +16,6 @@ class Apply:
     dry_run: bool = False
 
     @property
-    def is_independent(self) -> bool:
-        """Return whether the rest of a plan may run if this fails. A load balancer quota must not block the pods."""
-        if self.kind == "Secret":
-            return self.name.endswith(READ_TOKEN)  # no pod mounts it
-        return self.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule", "CronJob")
-
-    @property
     def kind(self) -> str:
         return str(self.manifest["kind"])
 
@@ -251,7 +244,7 @@ def subject(action: Action) -> str:
             return f"pod {action.pod}"
 
 
-INDEPENDENT = (
+_INDEPENDENT = (
     LabelPod,
     AnnotatePod,
     PointLeaderService,
@@ -263,15 +256,15 @@ INDEPENDENT = (
     DeleteBackupJob,
     StartFill,
 )
-"""Actions that the rest of a plan does not depend on."""
 
 
-@dataclass(frozen=True, slots=True)
-class Problem:
-    """A problem that the operator cannot fix, reported in the condition Degraded."""
-
-    reason: str
-    message: str
+def is_independent(action: Action) -> bool:
+    """Return whether the rest of a plan may run if this fails. A load balancer quota must not block the pods."""
+    if not isinstance(action, Apply):
+        return isinstance(action, _INDEPENDENT)
+    if action.kind == "Secret":
+        return action.name.endswith(READ_TOKEN)  # no pod mounts it
+    return action.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule", "CronJob")
 
 
 @dataclass(frozen=True, slots=True)

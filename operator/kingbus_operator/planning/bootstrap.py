@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from kingbus_node.util.problems import Problem
+from kingbus_node.util.suggestions import Spelling, suggest
 from kingbus_operator.api import KIND
-from kingbus_operator.planning.actions import Action, BootstrapCluster, MarkVolume, Problem, Step
+from kingbus_operator.planning.actions import Action, BootstrapCluster, MarkVolume, Step
 from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.quorum import Quorum
 from kingbus_operator.planning.volume_ownership import (
+    SurvivingMembers,
     all_are_empty,
     blocking_volumes,
     bootstrap_claim,
@@ -73,85 +76,103 @@ def _doomed_volume_problems(desired: Desired, observed: Observed, view: Quorum |
         if pod.terminating or replaced or leaving:
             continue
         why = "was deleted" if claim.terminating else "has lost its PersistentVolume"
-        text = (
+        summary = (
             f"PersistentVolumeClaim {claim.name} {why}. Its data is lost when pod {pod.name} terminates, so the pod "
-            "is not restarted: "
+            "is not restarted"
         )
         if pod.node is None:
-            text += f"if its host is permanently lost, run `kubectl delete pod {pod.name} --force`"
+            advice = f"if its host is permanently lost, run `kubectl delete pod {pod.name} --force`"
         elif view is None:
-            text += "keep that pod until there is a leader"
+            advice = "keep that pod until there is a leader"
         elif len(view.voters) == 1 and pod.name in view.voters:
-            text += f"copy the log to other pods first, with `kubectl scale blc {desired.cluster.name} --replicas=3`"
+            advice = f"copy the log to other pods first, with `kubectl scale blc {desired.cluster.name} --replicas=3`"
         elif advised or not view.can_lose(pod.name):
-            text += "keep that pod until all others are connected voters"
+            advice = "keep that pod until all others are connected voters"
         else:
-            text += f"other pods have the log now, so run `kubectl delete pod {pod.name}` to give it a new volume"
+            advice = f"other pods have the log now, so run `kubectl delete pod {pod.name}` to give it a new volume"
             advised = True
-        yield Problem("VolumeBeingDeleted", text)
+        yield Problem("VolumeBeingDeleted", summary, advice=advice)
 
 
 def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
-    has_leader = view is not None
+    """Report the volumes about which only an administrator can decide, because each choice may give up data."""
     yield from _doomed_volume_problems(desired, observed, view)
     for claim, why in blocking_volumes(observed):
-        text = (
+        summary = (
             f"bootstrap waits until every volume is known to be empty, and pod {claim.name.removeprefix('data-')} "
-            f"does not respond ({why}): fix the pod, or, if the data on PersistentVolumeClaim {claim.name} is not "
-            "needed, delete the claim and the pod"
+            f"does not respond ({why})"
         )
-        yield Problem("VolumeNotAsked", text)
-    own = own_cluster(observed)
-    others = foreign_pods(observed)
-    listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
-    if others and own:
-        text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"
-        if has_leader or not any(is_successor(cluster, own) for cluster in others.values()):
-            text += ": if their data is not needed, delete their PersistentVolumeClaims and pods, and they rejoin empty"
-        else:
-            marked = [claim for claim in observed.claims if claim.cluster == own]
-            old = [claim.name for claim in marked if claim.name.removeprefix("data-") not in others]
-            text += (
-                ". It has no leader: to continue with those pods instead, delete its remaining claims "
-                f"({', '.join(old)})"
-            )
-        yield Problem("DiskOfAnotherCluster", text)
-    elif others:
-        text = (
-            f"the volumes belong to different clusters ({listing}): choose one, and delete the PersistentVolumeClaims "
-            "and pods of the others"
+        advice = (
+            f"fix the pod, or, if the data on PersistentVolumeClaim {claim.name} is not needed, delete the claim and "
+            "the pod"
         )
-        yield Problem("SeveralClusters", text)
-    survivors = None if has_leader else surviving_members(observed)
+        yield Problem("VolumeNotAsked", summary, advice=advice)
+    if foreign_pods(observed):
+        yield _other_clusters_problem(observed, has_leader=view is not None)
+    survivors = surviving_members(observed) if view is None else None
     if survivors is None:
         return
     if survivors.foreign_voters:
-        text = (
-            f"the volumes are copies from another cluster, whose voters are {', '.join(survivors.foreign_voters)}. To "
-            f"make them a separate cluster, run `kubectl exec {survivors.holders[0]} -- kingbus init "
-            "--force-new-cluster`, then check this condition again"
-        )
-        yield Problem("CopiesOfAnotherCluster", text)
+        yield _copies_problem(survivors)
     elif survivors.holders:
-        text = (
-            f"too few volumes of the {survivors.voters} voters are left to elect a leader "
-            f"({', '.join(survivors.holders)}): "
-            "bring the other volumes back. If they are permanently lost, first delete their PersistentVolumeClaims "
-            "and pods. Then bootstrap from the best remaining log, which gives up any transactions that only they "
-            f"had: `kubectl exec {survivors.holders[0]} -- kingbus init --force-new-cluster`"
-        )
-        if survivors.misplaced:
-            text += (
-                f". The cluster expects other volumes in {', '.join(survivors.misplaced)}: if volumes were swapped, "
-                "bind each PersistentVolume to its original claim, and nothing is lost"
-            )
-        yield Problem("MajorityLost", text)
+        yield _lost_majority_problem(survivors)
     else:
-        text = (
-            f"all volumes of {f'cluster {own}' if own else 'the cluster'} are lost, and no new cluster is "
-            f"bootstrapped automatically: to start over, delete this {KIND} and its PersistentVolumeClaims, and "
-            "create it again"
+        yield _lost_cluster_problem(desired, observed)
+
+
+def _other_clusters_problem(observed: Observed, *, has_leader: bool) -> Problem:
+    """Report the pods whose volumes belong to other clusters."""
+    own = own_cluster(observed)
+    others = foreign_pods(observed)
+    listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
+    if not own:
+        summary = f"the volumes belong to different clusters ({listing})"
+        advice = "choose one, and delete the PersistentVolumeClaims and pods of the others"
+        return Problem("SeveralClusters", summary, advice=advice)
+    summary = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"
+    if has_leader or not any(is_successor(cluster, own) for cluster in others.values()):
+        advice = "if their data is not needed, delete their PersistentVolumeClaims and pods, and they rejoin empty"
+    else:
+        marked = [claim for claim in observed.claims if claim.cluster == own]
+        old = ", ".join(claim.name for claim in marked if claim.name.removeprefix("data-") not in others)
+        advice = f"It has no leader: to continue with those pods instead, delete its remaining claims ({old})"
+    return Problem("DiskOfAnotherCluster", summary, advice=advice)
+
+
+def _copies_problem(survivors: SurvivingMembers) -> Problem:
+    summary = f"the volumes are copies from another cluster, whose voters are {', '.join(survivors.foreign_voters)}"
+    command = _force_new_cluster(survivors.holders[0])
+    advice = f"To make them a separate cluster, run {command}, then check this condition again"
+    return Problem("CopiesOfAnotherCluster", summary, advice=advice)
+
+
+def _lost_majority_problem(survivors: SurvivingMembers) -> Problem:
+    holders = ", ".join(survivors.holders)
+    summary = f"too few volumes of the {survivors.voters} voters are left to elect a leader ({holders})"
+    advice = (
+        "bring the other volumes back. If they are permanently lost, first delete their PersistentVolumeClaims "
+        "and pods. Then bootstrap from the best remaining log, which gives up any transactions that only they "
+        f"had: {_force_new_cluster(survivors.holders[0])}"
+    )
+    if survivors.misplaced:
+        advice += (
+            f". The cluster expects other volumes in {', '.join(survivors.misplaced)}: if volumes were swapped, "
+            "bind each PersistentVolume to its original claim, and nothing is lost"
         )
-        if desired.cluster.spec.archive is not None:
-            text += ". Add `bootstrap: {archive: {}}` to its spec to continue from the archived binlogs"
-        yield Problem("ClusterLost", text)
+    return Problem("MajorityLost", summary, advice=advice)
+
+
+def _lost_cluster_problem(desired: Desired, observed: Observed) -> Problem:
+    own = own_cluster(observed)
+    cluster = f"cluster {own}" if own else "the cluster"
+    summary = f"all volumes of {cluster} are lost, and no new cluster is bootstrapped automatically"
+    advice = f"to start over, delete this {KIND} and its PersistentVolumeClaims, and create it again"
+    if desired.cluster.spec.archive is not None:
+        advice += ". Add `bootstrap: {archive: {}}` to its spec to continue from the archived binlogs"
+    return Problem("ClusterLost", summary, advice=advice)
+
+
+def _force_new_cluster(pod: str) -> str:
+    """Return the command that starts a new cluster from a pod's log. It runs in that pod, so it is not the plugin's."""
+    in_pod = Spelling().command(suggest("init", "--force-new-cluster"))
+    return f"`kubectl exec {pod} -- {in_pod}`"

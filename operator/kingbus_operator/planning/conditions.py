@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.suggestions import FOR_PLUGIN, Suggestion
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, dig_list
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
+    """One condition. `kind` is its type, and `holds` its status, where None is Unknown."""
+
     kind: str
     holds: bool | None
     reason: str
-    message: str
+    message: Text
+
+    @classmethod
+    def from_problems(cls, kind: str, problems: Sequence[Problem], *, holds: bool) -> Condition:
+        """Return a condition that reports all `problems`. The code of the first one is its reason."""
+        return cls(kind, holds, problems[0].code, Message.join("; ", problems))
 
     def to_json(self, generation: int, current: Json, now: str) -> Json:
         """Return the stored form. It keeps its transition time from the `current` status while it has that value."""
@@ -27,8 +36,17 @@ class Condition:
             "observedGeneration": generation,
             "lastTransitionTime": changed or now,
             "reason": self.reason,
-            "message": self.message[:32768],
+            "message": as_written(self.message)[:32768],
         }
+
+
+def as_written(text: Text) -> str:
+    """Return a text as it goes into the status, with the operator's commands spelt for the kubectl plugin.
+
+    Text that quotes a node is left as it is: `kube.node_status` decides which of that is respelt.
+    """
+    parts = Message(text).parts
+    return "".join(f"`{FOR_PLUGIN.command(part)}`" if isinstance(part, Suggestion) else part for part in parts)
 
 
 def stored_conditions(status: Json) -> Mapping[str, Json]:

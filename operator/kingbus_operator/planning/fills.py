@@ -54,49 +54,78 @@ class _Attempt(NamedTuple):
 
 
 def plan_fill(inputs: Inputs, fill: AutoFill, job: JobView | None, leader: NodeView | None, now: datetime) -> FillPlan:
+    """Return the state of filling, and the next Job if one is due. `job` is the current or the last one."""
     name = inputs.names.fill
-    settings = digest(fill_pod(inputs, fill, ""))
     attempts: dict[str, _Attempt] = {}
     if job is not None:
         if dig(job.body, "metadata", "ownerReferences", 0, "uid") != inputs.cluster.uid:
             return FillPlan(None, "NameConflict", f"the Job {name} belongs to something else: delete it")
-        attempts, server = _read_attempts(job), _annotation(job, _SERVER)
-        is_outdated = _annotation(job, _SETTINGS) != settings
-        if (ending := _ending(job, now, is_outdated=is_outdated)) is None:
-            return FillPlan(False, "Filling", _describe_running(job, name, server))
-        ended, error = ending
-        attempts[server] = _Attempt(attempts.get(server, _Attempt()).failures + 1 if error else 0, ended, error)
-        if is_outdated:  # the change may have removed the cause of the failures
-            attempts = {at: one._replace(ended=0.0) if one.failures else one for at, one in attempts.items()}
+        is_outdated = _annotation(job, _SETTINGS) != _settings_digest(inputs, fill)
+        ending = _ending(job, now, is_outdated=is_outdated)
+        if ending is None:
+            return FillPlan(False, "Filling", _describe_running(job, name, _annotation(job, _SERVER)))
+        attempts = _attempts_after(job, *ending, is_outdated=is_outdated)
     if leader is None or not leader.servers:
         return FillPlan(None, "NoLeader", "no leader reports the state of the servers")
     if any(one.may_be_empty is None for one in leader.servers):
         return FillPlan(None, "EarlierRelease", "the leader runs an earlier release, which cannot fill servers")
 
     listed = {*map(address, inputs.cluster.spec.source.servers)}
-    attempts = {at: one for at, one in attempts.items() if at in listed}
-    # Unfinished work is continued only if it is the operator's own.
-    interrupted = {at for at, one in attempts.items() if one.failures}
-    servers = [one for one in leader.servers if one.server in listed]
-    wanted = [one.server for one in servers if one.may_be_empty or (one.unfinished and one.server in interrupted)]
-    if not wanted:
+    attempts = {server: attempt for server, attempt in attempts.items() if server in listed}
+    server = _next_server(leader, listed, attempts)
+    if server is None:
         return _without_fill(listed, leader)
-    server = min(wanted, key=lambda at: attempts.get(at, _Attempt()).due)
-    last = attempts.get(server, _Attempt())
     if leader.source.state != "connected":
         return FillPlan(False, "Waiting", f"{server} may be empty, but the cluster has no source to fill it from")
+    last = attempts.get(server, _Attempt())
     if now.timestamp() < last.due:
-        if not last.failures:
-            return FillPlan(False, "Filling", f"{server} has been filled: waiting for the leader to see that")
-        retry = f"Attempt {last.failures + 1} starts at {datetime.fromtimestamp(last.due, UTC):%H:%M:%S} UTC"
-        return FillPlan(False, "Failed", f"could not fill {server}: {last.error}. {retry}")
+        return _between_attempts(server, last)
+    start = _start_job(inputs, fill, server, attempts, replaced=job)
+    return FillPlan(False, "Filling", f"starting the Job {name} to fill {server}", start)
 
-    notes = {_SERVER: server, _ATTEMPTS: json.dumps(attempts), _SETTINGS: settings}
+
+def _settings_digest(inputs: Inputs, fill: AutoFill) -> str:
+    """Return a digest of the Job's pod that is the same for every server."""
+    return digest(fill_pod(inputs, fill, ""))
+
+
+def _attempts_after(job: JobView, ended: float, error: str, *, is_outdated: bool) -> dict[str, _Attempt]:
+    """Return the last attempt on each server, including that of `job`. `is_outdated`: its settings have changed."""
+    attempts = _read_attempts(job)
+    server = _annotation(job, _SERVER)
+    failures = attempts.get(server, _Attempt()).failures + 1 if error else 0
+    attempts[server] = _Attempt(failures, ended, error)
+    if is_outdated:  # the change may have removed the cause of the failures, so try again at once
+        attempts |= {name: attempt._replace(ended=0.0) for name, attempt in attempts.items() if attempt.failures}
+    return attempts
+
+
+def _next_server(leader: NodeView, listed: set[str], attempts: dict[str, _Attempt]) -> str | None:
+    """Return the listed server that needs filling and is due first, or None if none needs it."""
+    # Unfinished work is continued only if it is the operator's own.
+    interrupted = {server for server, attempt in attempts.items() if attempt.failures}
+    servers = [one for one in leader.servers if one.server in listed]
+    wanted = [one.server for one in servers if one.may_be_empty or (one.unfinished and one.server in interrupted)]
+    return min(wanted, key=lambda server: attempts.get(server, _Attempt()).due, default=None)
+
+
+def _between_attempts(server: str, last: _Attempt) -> FillPlan:
+    """Return the condition during the delay after an attempt."""
+    if not last.failures:
+        return FillPlan(False, "Filling", f"{server} has been filled: waiting for the leader to see that")
+    retry = f"Attempt {last.failures + 1} starts at {datetime.fromtimestamp(last.due, UTC):%H:%M:%S} UTC"
+    return FillPlan(False, "Failed", f"could not fill {server}: {last.error}. {retry}")
+
+
+def _start_job(
+    inputs: Inputs, fill: AutoFill, server: str, attempts: dict[str, _Attempt], replaced: JobView | None
+) -> StartFill:
+    name = inputs.names.fill
+    notes = {_SERVER: server, _ATTEMPTS: json.dumps(attempts), _SETTINGS: _settings_digest(inputs, fill)}
     spec = {"backoffLimit": 0, "ttlSecondsAfterFinished": _KEPT_SECONDS, "template": fill_pod(inputs, fill, server)}
     body = manifest(inputs, "batch/v1", "Job", name, annotations=notes, spec=spec)
-    replaces = None if job is None else str(dig(job.body, "metadata", "uid"))
-    start = StartFill(name, server, with_metadata(body, labels=job_labels(inputs, "job")), replaces)
-    return FillPlan(False, "Filling", f"starting the Job {name} to fill {server}", start)
+    replaced_uid = None if replaced is None else str(dig(replaced.body, "metadata", "uid"))
+    return StartFill(name, server, with_metadata(body, labels=job_labels(inputs, "job")), replaced_uid)
 
 
 def _without_fill(listed: set[str], leader: NodeView) -> FillPlan:

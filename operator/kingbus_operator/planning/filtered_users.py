@@ -16,8 +16,8 @@ from typing import Final
 
 import yaml
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Access, Cluster, Spec, User
-from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import PodView, dig, dig_list
 
 _NARROWING: Final = ("include", "exclude", "viewsAndTriggers")
@@ -40,15 +40,14 @@ def lost_filters(cluster: Cluster, passwords: Mapping[str, str]) -> dict[str, Pr
     found = {}
     for user in cluster.spec.access.users:
         if field := _dropped_field(user, applied.get(user.name)):
-            cause = f"its {field} was empty in the applied manifest: fill it in, or remove it"
+            why = f"its {field} was empty in the applied manifest"
+            advice = "fill it in, or remove it"
         elif user.tables is None and user.name in dotted:
-            cause = (
-                f"it has no tables, and its password is under the key .{user.name}, which is for filtered users: give "
-                f"it tables, or rename the key to {user.name} if it is to read all tables"
-            )
+            why = f"it has no tables, and its password is under the key .{user.name}, which is for filtered users"
+            advice = f"give it tables, or rename the key to {user.name} if it is to read all tables"
         else:
             continue
-        found[user.name] = Problem("FilterMissing", f"user {user.name} can read nothing, because {cause}")
+        found[user.name] = Problem("FilterMissing", f"user {user.name} can read nothing, because {why}", advice=advice)
     return found
 
 
@@ -101,15 +100,10 @@ def filter_problems(
     """Report the filters that are not in force. `mounted`: every pod has the users file."""
     exposed = [user.name for user in access.users if user.tables is not None and user.name in passwords]
     if exposed and not mounted:
-        text = (
-            f"pods that have not restarted with access.users yet send all tables to {', '.join(exposed)}: in the users "
-            f"Secret, rename the key {exposed[0]} to .{exposed[0]}"
-        )
-        yield Problem("FilterNotInForce", text)
+        summary = f"pods that have not restarted with access.users yet send all tables to {', '.join(exposed)}"
+        advice = f"in the users Secret, rename the key {exposed[0]} to .{exposed[0]}"
+        yield Problem("FilterNotInForce", summary, advice=advice)
     if not supported:
         names = ", ".join(user.name for user in access.users if user.rewrites_events)
-        text = (
-            f"{names} can read nothing until all nodes report that they support tables and uncompressEvents: update "
-            "the pods to this release"
-        )
-        yield Problem("FiltersUnsupported", text)
+        summary = f"{names} can read nothing until all nodes report that they support tables and uncompressEvents"
+        yield Problem("FiltersUnsupported", summary, advice="update the pods to this release")

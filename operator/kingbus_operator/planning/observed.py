@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, OWN, RESTARTED_ANNOTATION, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.actions import DeleteBackupJob, Problem
+from kingbus_operator.planning.actions import DeleteBackupJob
 
 ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
 MAX_PODS = 7  # maximum of ``spec.replicas``

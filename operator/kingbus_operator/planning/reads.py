@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.build.common import Inputs
-from kingbus_operator.planning.actions import Action, EmptyReadService, Problem
+from kingbus_operator.planning.actions import Action, EmptyReadService
 from kingbus_operator.planning.observed import Observed, dig
 from kingbus_operator.planning.quorum import Quorum
 
@@ -24,5 +25,8 @@ def read_name_problems(inputs: Inputs) -> Iterator[Problem]:
     failover = inputs.cluster.spec.source.failover
     is_wanted = failover.read_replicas or failover.max_read_lag or failover.read_from_source is not None
     if inputs.read_name_taken and is_wanted:
-        text = f"the Service or EndpointSlice {inputs.names.read} belongs to another application"
-        yield Problem("NameTaken", f"{text}, so this cluster has no address for reads: delete it if it is not needed")
+        summary = (
+            f"the Service or EndpointSlice {inputs.names.read} belongs to another application, so this cluster has no "
+            "address for reads"
+        )
+        yield Problem("NameTaken", summary, advice="delete it if it is not needed")

@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Json, Source
 from kingbus_operator.build.configmap import address
 from kingbus_operator.planning.actions import Event
+from kingbus_operator.planning.conditions import as_written
 from kingbus_operator.planning.observed import NodeView, RejoinView, SavedErrantView, dig_list
 
 _OUTCOMES: Final = {
@@ -49,10 +51,8 @@ def _rejoin(rejoin: RejoinView) -> Json:
 def _saved(saved: SavedErrantView) -> Json:
     place = f"in {saved.archive}" if saved.archive else f"on the volumes of {', '.join(saved.nodes)}"
     count = f"{saved.transactions} errant transaction{'' if saved.transactions == 1 else 's'}"
-    text = (
-        f"saved {count} of {saved.server} {place}: run `{FOR_PLUGIN.command(suggest('source errant fetch', saved.id))}`"
-    )
-    return {"id": saved.id, "server": saved.server, "message": text}
+    message = Message(f"saved {count} of {saved.server} {place}: run ", suggest("source errant fetch", saved.id))
+    return {"id": saved.id, "server": saved.server, "message": as_written(message)}
 
 
 def rejoin_events(before: Json, after: Json) -> Iterator[Event]:

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import (
     CONFIG_ANNOTATION,
@@ -19,7 +20,7 @@ from kingbus_operator.build.common import (
     TEMPLATE_ANNOTATION,
 )
 from kingbus_operator.build.configmap import FILE
-from kingbus_operator.planning.actions import AnnotatePod, Problem
+from kingbus_operator.planning.actions import AnnotatePod
 from kingbus_operator.planning.observed import Observed, PodView, dig, pod_annotation
 
 
@@ -57,5 +58,5 @@ def reload_actions(
 def reload_problems(pods: Sequence[PodView]) -> Iterator[Problem]:
     for pod in pods:
         if pod.node is not None and pod.node.config is not None and pod.node.config.error:
-            text = f"pod {pod.name} keeps its previous configuration: {pod.node.config.error}. Correct spec.source"
-            yield Problem("ConfigurationRefused", text)
+            summary = f"pod {pod.name} keeps its previous configuration"
+            yield Problem("ConfigurationRefused", summary, cause=pod.node.config.error, advice="Correct spec.source")

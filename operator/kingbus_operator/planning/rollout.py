@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.build.common import Names
 from kingbus_operator.planning.conditions import Condition
 from kingbus_operator.planning.observed import Desired, NodeView, Observed, dig_list
 
-_Cause = tuple[str, str]  # a reason and a message
+_Cause = tuple[str, Text]  # a reason and a message
 
 
 def rollout_conditions(
@@ -31,7 +33,7 @@ def rollout_conditions(
     ]
 
 
-def stalled_conditions(reason: str, message: str) -> list[Condition]:
+def stalled_conditions(reason: str, message: Text) -> list[Condition]:
     """Return both conditions for a cluster that needs an administrator."""
     return [
         Condition("Reconciling", False, "Stalled", "see the condition Stalled"),
@@ -64,7 +66,7 @@ def _why_waiting(
     if not (connected := by_kind["SourceConnected"]).holds:
         return "SourceNotConnected", connected.message
     if desired.cluster.spec.source.has_failover and not _takes_writes(desired, observed, leader):
-        return "NoWritableServer", "no server takes the applications' writes: see `kubectl kingbus source primary`"
+        return "NoWritableServer", Message("no server takes the applications' writes: see ", suggest("source primary"))
     if (filled := by_kind.get("Filled")) is not None and not filled.holds:
         return "NotFilled", filled.message
     return None

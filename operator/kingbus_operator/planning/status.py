@@ -24,10 +24,11 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
-from kingbus_operator.planning.actions import DescribeServerPods, Event, Problem, subject
-from kingbus_operator.planning.conditions import Condition, stored_conditions
+from kingbus_operator.planning.actions import DescribeServerPods, Event, subject
+from kingbus_operator.planning.conditions import Condition, as_written, stored_conditions
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig, dig_list, number
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
@@ -102,7 +103,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     conditions += _archived_condition(desired, view, now)
     result["phase"] = _phase(desired, conditions)
     conditions.append(health := _healthy_condition(conditions, view))
-    result["verdict"] = _truncate(f"{health.reason}: {health.message}")
+    result["verdict"] = _truncate(f"{health.reason}: {as_written(health.message)}")
     conditions += rollout_conditions(desired, observed, leader, conditions, is_applied=applied == cluster.generation)
     result["conditions"] = [
         one.to_json(applied if one.holds and one.kind in _FROM_LEADER else cluster.generation, current, now)
@@ -174,53 +175,63 @@ def _health_events(before: Json, after: Json) -> Iterator[Event]:
 def _conditions(
     desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, extra: Sequence[Problem]
 ) -> list[Condition]:
-    wanted = desired.cluster.spec.replicas
-    ready = _ready_count(observed)
-    problems = [*_problems(observed, plan, view), *extra]
-    waiting = [pod.name for pod in observed.pods if not pod.ready]
-    if ready >= wanted and view is not None and (plan.progress is not None and not desired.cluster.spec.paused):
-        # Tools take Ready to mean that this generation of the spec is fully applied.
-        serving = Condition("Ready", False, "Updating", f"{ready} of {wanted} pods are ready; {plan.progress}")
-    elif ready >= wanted and view is not None:
-        known = desired.cluster.spec.access.users_secret_ref is not None
-        unused = "" if known else "; no client can log in until access.usersSecretRef is set"
-        serving = Condition("Ready", True, "AllPodsReady", f"{ready} of {wanted} pods are ready{unused}")
-    elif not observed.pods:
-        serving = Condition("Ready", False, "Pending", "there are no pods yet")
-    else:
-        which = f"; not ready: {', '.join(waiting)}" if waiting else "; there is no leader" if view is None else ""
-        serving = Condition("Ready", False, "PodsNotReady", f"{ready} of {wanted} pods are ready{which}")
-    if view is not None:
-        alive = f"{len(view.alive)} of {len(view.voters)} voters are connected; leader {view.leader}, term {view.term}"
-        healthy = Condition("QuorumHealthy", True, "LeaderElected", alive)
-    else:
-        healthy = Condition("QuorumHealthy", False, "NoLeader", "no pod reports being a leader with a quorum")
-    # Describing a database's new pod is routine, and changes nothing that the spec asks for.
-    changes = [action for action in plan.actions if not isinstance(action, DescribeServerPods)]
-    if desired.cluster.spec.paused:
-        progressing = Condition("Progressing", False, "Paused", "spec.paused is true: the operator only reports status")
-    elif plan.progress is not None:
-        delay = f"; {plan.update_delay}" if plan.update_delay is not None else ""
-        progressing = Condition("Progressing", True, "Reconciling", f"{plan.progress}{delay}")
-    elif plan.update_delay is not None and not changes:
-        progressing = Condition("Progressing", False, "UpdateWaits", plan.update_delay)
-    elif changes:
-        progressing = Condition("Progressing", True, "Reconciling", f"changes being applied: {len(changes)}")
-    else:
-        progressing = Condition("Progressing", False, "Converged", "the cluster matches the spec")
-    if problems:
-        message = "; ".join(problem.message for problem in problems)
-        degraded = Condition("Degraded", True, problems[0].reason, message)
-    else:
-        degraded = Condition("Degraded", False, "AsExpected", "nothing needs attention")
+    """Return the conditions that every cluster has, and Protected. `extra` has further problems for Degraded."""
     return [
-        serving,
-        healthy,
+        _ready_condition(desired, observed, plan, view),
+        _quorum_condition(view),
         _source_condition(observed, view),
-        progressing,
-        degraded,
+        _progressing_condition(desired, plan),
+        _degraded_condition([*_problems(observed, plan, view), *extra]),
         *_protected_condition(desired, view),
     ]
+
+
+def _ready_condition(desired: Desired, observed: Observed, plan: Plan, view: Quorum | None) -> Condition:
+    spec = desired.cluster.spec
+    ready = _ready_count(observed)
+    message = f"{ready} of {spec.replicas} pods are ready"
+    if ready >= spec.replicas and view is not None:
+        if plan.progress is not None and not spec.paused:
+            # Tools take Ready to mean that this generation of the spec is fully applied.
+            return Condition("Ready", False, "Updating", f"{message}; {plan.progress}")
+        if spec.access.users_secret_ref is None:
+            message += "; no client can log in until access.usersSecretRef is set"
+        return Condition("Ready", True, "AllPodsReady", message)
+    if not observed.pods:
+        return Condition("Ready", False, "Pending", "there are no pods yet")
+    if unready := [pod.name for pod in observed.pods if not pod.ready]:
+        message += f"; not ready: {', '.join(unready)}"
+    elif view is None:
+        message += "; there is no leader"
+    return Condition("Ready", False, "PodsNotReady", message)
+
+
+def _quorum_condition(view: Quorum | None) -> Condition:
+    if view is None:
+        return Condition("QuorumHealthy", False, "NoLeader", "no pod reports being a leader with a quorum")
+    message = f"{len(view.alive)} of {len(view.voters)} voters are connected; leader {view.leader}, term {view.term}"
+    return Condition("QuorumHealthy", True, "LeaderElected", message)
+
+
+def _progressing_condition(desired: Desired, plan: Plan) -> Condition:
+    if desired.cluster.spec.paused:
+        return Condition("Progressing", False, "Paused", "spec.paused is true: the operator only reports status")
+    if plan.progress is not None:
+        delay = f"; {plan.update_delay}" if plan.update_delay is not None else ""
+        return Condition("Progressing", True, "Reconciling", f"{plan.progress}{delay}")
+    # Describing a database's new pod is routine, and changes nothing that the spec asks for.
+    changes = [action for action in plan.actions if not isinstance(action, DescribeServerPods)]
+    if changes:
+        return Condition("Progressing", True, "Reconciling", f"changes being applied: {len(changes)}")
+    if plan.update_delay is not None:
+        return Condition("Progressing", False, "UpdateWaits", plan.update_delay)
+    return Condition("Progressing", False, "Converged", "the cluster matches the spec")
+
+
+def _degraded_condition(problems: Sequence[Problem]) -> Condition:
+    if problems:
+        return Condition.from_problems("Degraded", problems, holds=True)
+    return Condition("Degraded", False, "AsExpected", "nothing needs attention")
 
 
 def _protected_condition(desired: Desired, view: Quorum | None) -> Iterator[Condition]:
@@ -250,8 +261,8 @@ def _routable_condition(desired: Desired, observed: Observed) -> Iterator[Condit
         Problem(
             "ClusterIPSource",
             f"{service.host} resolves to the cluster IP of Service {service.namespace}/{service.name}. Kubernetes does "
-            f"not route from one Service to another, so {service_name} cannot reach that server. Name its pod through "
-            "a headless Service (clusterIP: None) instead, as in mysql-0.mysql",
+            f"not route from one Service to another, so {service_name} cannot reach that server",
+            advice="Name its pod through a headless Service (clusterIP: None) instead, as in mysql-0.mysql",
         )
         for service in observed.source_services
         if service.cluster_ip
@@ -260,13 +271,14 @@ def _routable_condition(desired: Desired, observed: Observed) -> Iterator[Condit
         Problem(
             "NotReadyAddressesNotPublished",
             f"Service {namespace}/{name} drops pods that are not ready. A fenced server fails a readiness probe that "
-            "logs in, and the cluster then cannot reach it to lift the fence. Run `kubectl patch service "
+            "logs in, and the cluster then cannot reach it to lift the fence",
+            advice="Run `kubectl patch service "
             f"""{name} -n {namespace} -p '{{"spec":{{"publishNotReadyAddresses":true}}}}'`""",
         )
         for namespace, name in sorted({(s.namespace, s.name) for s in observed.source_services if s.ready_only})
     ]
     if problems:
-        yield Condition("SourceRoutable", False, problems[0].reason, "; ".join(problem.message for problem in problems))
+        yield Condition.from_problems("SourceRoutable", problems, holds=False)
     else:
         checked = ", ".join(sorted({f"{s.namespace}/{s.name}" for s in observed.source_services}))
         text = f"the servers' Services work with failover: {checked}"
@@ -323,10 +335,10 @@ def _ready_count(observed: Observed) -> int:
 
 
 def _source_condition(observed: Observed, view: Quorum | None) -> Condition:
-    secret = next((p for p in observed.problems if p.reason in _CREDENTIAL_PROBLEMS), None)
+    secret = next((p for p in observed.problems if p.code in _CREDENTIAL_PROBLEMS), None)
     if view is None:
         if secret is not None:
-            return Condition("SourceConnected", False, secret.reason, secret.message)
+            return Condition.from_problems("SourceConnected", [secret], holds=False)
         return Condition("SourceConnected", None, "NoLeader", "only a leader connects to the source")
     if view.node.awaited_voters:
         text = (
@@ -341,24 +353,15 @@ def _source_condition(observed: Observed, view: Quorum | None) -> Condition:
     if source.state == "connected":
         return Condition("SourceConnected", True, "Connected", ". ".join([f"replicating from {at}", *source.warnings]))
     if secret is not None:
-        return Condition("SourceConnected", False, secret.reason, secret.message)
+        return Condition.from_problems("SourceConnected", [secret], holds=False)
     reason = f"the leader is not replicating from {at} yet" if source.state == "stopped" else f"{at}: {source.state}"
     return Condition("SourceConnected", False, source.state.capitalize(), source.error or reason)
 
 
 def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[Problem]:
     found = [*observed.problems]
-    found += [Problem("PodStuck", f"pod {pod.name}: {pod.stuck}") for pod in observed.pods if pod.stuck is not None]
-    found += [
-        Problem(
-            "PodDoesNotEnd",
-            f"pod {pod.name} is stuck terminating, which blocks its replacement: if its host is permanently lost, run "
-            f"`kubectl delete pod {pod.name} --force`; if its volume is lost too, run `kubectl annotate pvc "
-            f"data-{pod.name} {REPLACE_ANNOTATION}=true` instead",
-        )
-        for pod in observed.pods
-        if pod.overdue
-    ]
+    found += [Problem("PodStuck", f"pod {pod.name}", cause=pod.stuck) for pod in observed.pods if pod.stuck is not None]
+    found += [_overdue_pod_problem(pod) for pod in observed.pods if pod.overdue]
     found += [_lost_volume_problem(claim, observed) for claim in observed.claims if claim.lost]
     found += _suspension_problems(observed)
     if view is not None and view.node.source.state == "refused":
@@ -366,11 +369,21 @@ def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[P
     return [*found, *plan.problems]
 
 
+def _overdue_pod_problem(pod: PodView) -> Problem:
+    summary = f"pod {pod.name} is stuck terminating, which blocks its replacement"
+    advice = (
+        f"if its host is permanently lost, run `kubectl delete pod {pod.name} --force`; if its volume is lost too, run "
+        f"`kubectl annotate pvc data-{pod.name} {REPLACE_ANNOTATION}=true` instead"
+    )
+    return Problem("PodDoesNotEnd", summary, advice=advice)
+
+
 def _lost_volume_problem(claim: ClaimView, observed: Observed) -> Problem:
-    text = f"volume {claim.name} is lost"
-    if observed.pod_of(claim) is None:
-        text += f", and no pod uses it: run `kubectl delete pvc {claim.name} --wait=false`"
-    return Problem("VolumeLost", text)
+    summary = f"volume {claim.name} is lost"
+    if observed.pod_of(claim) is not None:
+        return Problem("VolumeLost", summary)
+    advice = f"run `kubectl delete pvc {claim.name} --wait=false`"
+    return Problem("VolumeLost", f"{summary}, and no pod uses it", advice=advice)
 
 
 def _suspension_problems(observed: Observed) -> Iterator[Problem]:
@@ -379,11 +392,9 @@ def _suspension_problems(observed: Observed) -> Iterator[Problem]:
     for pod in observed.pods:
         if pod.node is None or pod.node.suspended is None or pod.terminating or pod.name in others:
             continue
-        text = (
-            f"pod {pod.name} has stopped storing binlogs: {pod.node.suspended}. For more free space, raise "
-            "spec.storage.size or lower spec.storage.retention.maxBytes"
-        )
-        yield Problem("NodeSuspended", text)
+        summary = f"pod {pod.name} has stopped storing binlogs"
+        advice = "For more free space, raise spec.storage.size or lower spec.storage.retention.maxBytes"
+        yield Problem("NodeSuspended", summary, cause=pod.node.suspended, advice=advice)
 
 
 def progress_marker(plan: Plan, observed: Observed) -> object:
@@ -399,21 +410,20 @@ def progress_marker(plan: Plan, observed: Observed) -> object:
 def stall_problem(cluster: str, plan: Plan) -> Problem:
     """Return the Problem for a cluster that has made no progress for five minutes, whatever the cause."""
     if plan.progress is None and plan.failures:
-        return Problem(
-            "Standstill", f"node commands have been failing for at least five minutes: {'; '.join(plan.failures)}"
-        )
+        summary = "node commands have been failing for at least five minutes"
+        return Problem("Standstill", summary, cause="; ".join(plan.failures))
     if plan.progress is None:
         changed = ", ".join(sorted(set(map(subject, plan.actions))))
-        text = (
+        summary = (
             f"the operator's changes to {changed} keep being reverted: `kubectl get -o yaml --show-managed-fields` "
             "shows the last writer"
         )
-        return Problem("Standstill", text)
-    text = (
-        f"no progress for at least five minutes: {plan.progress}. Check the Events of the pods and the StatefulSet "
+        return Problem("Standstill", summary)
+    advice = (
+        "Check the Events of the pods and the StatefulSet "
         f"(`kubectl describe statefulset,pod -l app.kubernetes.io/instance={cluster}`), and the pods' logs"
     )
-    return Problem("Standstill", text)
+    return Problem("Standstill", "no progress for at least five minutes", cause=plan.progress, advice=advice)
 
 
 def _no_leader_problems(observed: Observed, current: Json, now: str) -> list[Problem]:
@@ -434,13 +444,13 @@ def _volumes_unreachable(observed: Observed) -> list[Problem]:
         return []
     pods = [claim.name.removeprefix("data-") for claim in unreachable]
     commands = (f"`kubectl delete pvc data-{pod} --wait=false; kubectl delete pod {pod} --force`" for pod in pods)
-    text = (
-        f"cluster {own_cluster(observed)} has no leader, because too few of its pods respond: the volumes of "
-        f"{', '.join(pods)} are needed. Bring them back, and nothing is lost; `kubectl describe pod {' '.join(pods)}` "
-        f"shows the cause. Only for a volume that is permanently lost, run {' or '.join(commands)}, then check this "
-        "condition again"
+    summary = f"cluster {own_cluster(observed)} has no leader, because too few of its pods respond"
+    cause = f"the volumes of {', '.join(pods)} are needed"
+    advice = (
+        f"Bring them back, and nothing is lost; `kubectl describe pod {' '.join(pods)}` shows the cause. Only for a "
+        f"volume that is permanently lost, run {' or '.join(commands)}, then check this condition again"
     )
-    return [Problem("VolumesAway", text)]
+    return [Problem("VolumesAway", summary, cause, advice)]
 
 
 def _nodes_unreachable(observed: Observed) -> list[Problem]:
@@ -448,11 +458,8 @@ def _nodes_unreachable(observed: Observed) -> list[Problem]:
     running = [pod.name for pod in observed.pods if pod.started]
     if not running or any(pod.node for pod in observed.pods):
         return []
-    text = (
-        f"pods are running ({', '.join(running)}), but the operator cannot reach any of them on port {ADMIN_PORT}: "
-        "check whether a NetworkPolicy or a service mesh blocks it"
-    )
-    return [Problem("NodesUnreachable", text)]
+    summary = f"pods are running ({', '.join(running)}), but the operator cannot reach any of them on port {ADMIN_PORT}"
+    return [Problem("NodesUnreachable", summary, advice="check whether a NetworkPolicy or a service mesh blocks it")]
 
 
 def _members(observed: Observed, view: Quorum | None) -> list[Json]:
@@ -482,8 +489,9 @@ def _members(observed: Observed, view: Quorum | None) -> list[Json]:
 
 
 def _why_not_ready(pod: PodView) -> str | None:
-    reason = "; ".join(pod.node.reasons) if pod.node is not None else None
-    return (pod.stuck or reason or None) and str(pod.stuck or reason)[:1000]
+    reasons = () if pod.node is None else pod.node.reasons
+    why = pod.stuck or "; ".join(reasons)
+    return why[:1000] or None
 
 
 def _phase(desired: Desired, conditions: Sequence[Condition]) -> str:
@@ -508,7 +516,7 @@ def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None) -> 
     if by_kind["Degraded"].holds and state == "healthy":
         state = "degraded"
         text = by_kind["Degraded"].message
-    return Condition("Healthy", state == "healthy", state.capitalize(), _truncate(text))
+    return Condition("Healthy", state == "healthy", state.capitalize(), _truncate(as_written(text)))
 
 
 def _truncate(text: str) -> str:

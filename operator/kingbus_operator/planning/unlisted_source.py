@@ -6,10 +6,10 @@ server would leave two servers writable, and the nodes would no longer manage on
 
 from __future__ import annotations
 
-from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
+from kingbus_node.util.problems import Message, Problem
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Source
 from kingbus_operator.build.configmap import address
-from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import NodeView, Observed
 
 
@@ -36,10 +36,13 @@ def is_handing_over(source: str, observed: Observed) -> bool:
 
 
 def unlisted_source_problem(source: str) -> Problem:
-    promote = FOR_PLUGIN.command(suggest("source promote"))
-    text = (
+    summary = (
         f"the current source {source} is in neither source.endpoints nor source.failover.candidates, so the cluster "
-        f"keeps its source and its settings. List that address again. To remove the server on purpose, first run "
-        f"`{promote}`, which fences it"
+        "keeps its source and its settings"
     )
-    return Problem("SourceNotListed", text)
+    advice = Message(
+        "List that address again. To remove the server on purpose, first run ",
+        suggest("source promote"),
+        ", which fences it",
+    )
+    return Problem("SourceNotListed", summary, advice=advice)

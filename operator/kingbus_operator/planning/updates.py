@@ -16,9 +16,17 @@ from datetime import datetime, time, timedelta
 
 from kingbus_operator.api import PLURAL
 from kingbus_operator.api.types import Approval, Json
-from kingbus_operator.build.common import CLUSTER_VARIABLE, RELEASE_ANNOTATION, SPEC_ANNOTATION
+from kingbus_operator.build.common import CLUSTER_VARIABLE, RELEASE_ANNOTATION, SPEC_ANNOTATION, TEMPLATE_ANNOTATION
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.observed import Desired, Observed, container_field, dig, dig_list, pod_annotation
+from kingbus_operator.planning.observed import (
+    Desired,
+    Observed,
+    PodView,
+    container_field,
+    dig,
+    dig_list,
+    pod_annotation,
+)
 
 APPROVED_ANNOTATION = "kingbus.io/approved-update"
 """On a BinlogCluster: the release that its pods may be updated to immediately."""
@@ -29,6 +37,14 @@ def current_release(observed: Observed) -> str | None:
     """Return the release of the pod template, or of the pods if there is no StatefulSet; None if unknown."""
     found = pod_annotation(observed.statefulset, RELEASE_ANNOTATION)
     return next((pod.release for pod in observed.pods if pod.release), None) if found is None else str(found)
+
+
+def has_template(pod: PodView, observed: Observed, statefulset: Json, *, deferred: bool) -> bool:
+    """Return whether a pod is as `statefulset` describes it. A `deferred` operator update does not count."""
+    if pod.template == pod_annotation(statefulset, TEMPLATE_ANNOTATION):
+        return True
+    has_spec = pod.spec_digest == pod_annotation(statefulset, SPEC_ANNOTATION)
+    return deferred and has_spec and pod.release == current_release(observed)
 
 
 def delay_reason(desired: Desired, observed: Observed) -> str | None:

@@ -29,17 +29,25 @@ def own_cluster(observed: Observed) -> str:
     found -= {""}
     recorded = observed.cluster_id
     if recorded and not (found and _never_bootstrapped(recorded, observed)):
-        successors = {
-            cluster
-            for cluster in found | {node.cluster for _, node in _responding_pods(observed)}
-            if is_successor(cluster, recorded)
-        }
-        return successors.pop() if len(successors) == 1 and _survivors(recorded, observed) is not None else recorded
-    found = found or {
-        _recorded_cluster(claim, observed) for claim in observed.claims if claim.ordinal not in deleted
-    } - {""}
-    found = {cluster for cluster in found if not any(is_successor(other, cluster) for other in found)}
-    return found.pop() if len(found) == 1 else ""
+        return _recorded_or_successor(recorded, found, observed)
+    if not found:
+        found = {_recorded_cluster(claim, observed) for claim in observed.claims if claim.ordinal not in deleted}
+    return _only_latest(found - {""})
+
+
+def _recorded_or_successor(recorded: str, found: set[str], observed: Observed) -> str:
+    """Return the `recorded` id, or its only successor if it has lost its majority. `found`: the ids on the volumes."""
+    known = found | {node.cluster for _, node in _responding_pods(observed)}
+    successors = {cluster for cluster in known if is_successor(cluster, recorded)}
+    if len(successors) == 1 and _survivors(recorded, observed) is not None:
+        return successors.pop()
+    return recorded
+
+
+def _only_latest(clusters: set[str]) -> str:
+    """Return the one cluster that has no successor among `clusters`, or "" if there are none or several."""
+    latest = {cluster for cluster in clusters if not any(is_successor(other, cluster) for other in clusters)}
+    return latest.pop() if len(latest) == 1 else ""
 
 
 def _never_bootstrapped(cluster: str, observed: Observed) -> bool:

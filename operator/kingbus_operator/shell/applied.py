@@ -12,9 +12,10 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import MANAGER
-from kingbus_operator.planning.actions import Apply, Event, Problem
+from kingbus_operator.planning.actions import Apply, Event
 from kingbus_operator.planning.difference import APPLIED_ANNOTATION, Differences, differences
 from kingbus_operator.planning.observed import ObjectKey, Observed, dig, dig_list, key_of
 from kingbus_operator.planning.plan import Plan, with_precondition
@@ -103,11 +104,10 @@ class ApplyHistory:
         if live is None or not found:
             return None  # the addition has been removed
         manager = _last_manager(live, exclude=MANAGER)
-        text = (
-            f"{key[0]} {key[1]} has fields that are not in the spec ({', '.join(found)[:500]}), added by {manager}: "
-            "remove them there, or set them in spec.podTemplate"
+        summary = (
+            f"{key[0]} {key[1]} has fields that are not in the spec ({', '.join(found)[:500]}), added by {manager}"
         )
-        return Problem("Contested", text)
+        return Problem("Contested", summary, advice="remove them there, or set them in spec.podTemplate")
 
     def _is_contested(self, key: ObjectKey, now: datetime) -> bool:
         """Return whether the same manifest was applied so often recently that something must be reverting it."""
@@ -143,11 +143,10 @@ def _has_other_manager(path: str, live: Json) -> bool:
 
 def _revert_problem(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
     what = ", ".join(path for path in _real_differences(manifest, live or {}) if not path.endswith(APPLIED_ANNOTATION))
-    text = (
-        f"{key[0]} {key[1]} is reverted after every update ({what[:500] or 'deleted'}), last by "
-        f"{_last_manager(live)}: make sure that only one controller manages it"
+    summary = (
+        f"{key[0]} {key[1]} is reverted after every update ({what[:500] or 'deleted'}), last by {_last_manager(live)}"
     )
-    return Problem("Contested", text)
+    return Problem("Contested", summary, advice="make sure that only one controller manages it")
 
 
 def _last_manager(live: Json | None, exclude: str = "") -> str:

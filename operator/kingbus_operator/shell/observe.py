@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
@@ -35,7 +36,7 @@ from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.kube.resources import OPTIONAL
-from kingbus_operator.planning.actions import Problem
+from kingbus_operator.planning.actions import DeleteBackupJob
 from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported, lost_filters
 from kingbus_operator.planning.observed import (
     ClaimView,
@@ -87,7 +88,7 @@ async def observe(
     names = Names(cluster.name, cluster.namespace)
     labels = selector(cluster.name)
     unavailable: dict[str, Problem] = {}
-    bodies, claim_bodies, named, services, parts = await asyncio.gather(
+    pod_bodies, claim_bodies, named_secrets, services, parts = await asyncio.gather(
         api.list("Pod", cluster.namespace, labels),
         api.list("PersistentVolumeClaim", cluster.namespace, prefix=f"data-{cluster.name}-"),
         _named_secrets(api, cluster),
@@ -95,68 +96,95 @@ async def observe(
         asyncio.gather(*(_get(api, cluster, kind, name, unavailable) for kind, name in _keys(cluster, kinds))),
     )
     objects = {key: body for key, body in parts if body is not None}
-    # Regenerate Secrets that an earlier cluster of this name left behind: its owner may know their contents.
-    own_secrets = {
-        name: found for (kind, name), found in objects.items() if kind == "Secret" and _is_owned(found, cluster.uid)
-    }
-    ca = secret_values(own_secrets.get(names.ca_secret))
-    tls = secret_values(own_secrets.get(names.tls_secret))
-    certificates = Certificates(ca, tls) if ca or tls else None
-    admin = secret_values(own_secrets.get(names.admin_secret))
-    token = admin.get("token")
-    targets = {}
-    if certificates is not None and token and "ca.crt" in tls:
-        for body in bodies:
-            pod, ip = str(dig(body, "metadata", "name")), dig(body, "status", "podIP")
-            if ip:
-                targets[pod] = Target(str(ip), names.host(pod), tls["ca.crt"], token)
-    own = _own_statefulset(cluster, objects.get(("StatefulSet", names.cluster)))
-    for body in bodies:
-        if _has_old_statefulset(body, own):
-            targets.pop(str(dig(body, "metadata", "name")), None)  # a pod of an earlier BinlogCluster
-    pods = await asyncio.gather(*(_pod(nodes, cluster, body, targets, now) for body in bodies))
-    foreign = [body for body in claim_bodies if _is_foreign(body, labels)]
-    own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
-    query_problems = _query_as_problems(cluster, named)
-    views = sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal)
+    ca = _own_secret(cluster, objects, names.ca_secret)
+    tls = _own_secret(cluster, objects, names.tls_secret)
+    admin = _own_secret(cluster, objects, names.admin_secret)
+    statefulset = objects.get(("StatefulSet", names.cluster))
+    statefulset_uid = _own_statefulset(cluster, statefulset)
+
+    targets = _targets(names, pod_bodies, statefulset_uid, tls.get("ca.crt"), admin.get("token"))
+    pods = await _pods(nodes, cluster, pod_bodies, targets, now)
+
     access = cluster.spec.access
-    passwords = _passwords(cluster, named)
-    users_file = admin.get(USERS, "")
-    supported = filters_supported(cluster.spec, views, users_file)
-    mounted = all(USERS in _projected_paths(body) for body in bodies)
+    passwords = _passwords(cluster, named_secrets)
+    query_problems = _query_as_problems(cluster, named_secrets)
+    supported = filters_supported(cluster.spec, pods, admin.get(USERS, ""))
+    mounted = all(USERS in _projected_paths(body) for body in pod_bodies)
     lost = lost_filters(cluster, passwords)
-    cron_job = objects.get(("CronJob", names.backup))
-    stalled = []
-    if cron_job is not None and _is_owned(cron_job, cluster.uid):
-        stalled = await stalled_backup_jobs(api, cluster.namespace, cron_job, now)
+
+    stalled_jobs = await _stalled_backups(api, cluster, objects.get(("CronJob", names.backup)), now)
+    own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
+    foreign_claims = [body for body in claim_bodies if _is_foreign(body, labels)]
     observed = Observed(
         objects=objects,
-        pods=views,
-        claims=await _claims(api, cluster, own_claims, own),
-        foreign_claims=await _claims(api, cluster, foreign, own),
+        pods=pods,
+        claims=await _claims(api, cluster, own_claims, statefulset_uid),
+        foreign_claims=await _claims(api, cluster, foreign_claims, statefulset_uid),
         problems=[
             *lost.values(),
-            *_secret_problems(cluster, named, kinds),
+            *_secret_problems(cluster, named_secrets, kinds),
             *filter_problems(access, passwords, supported=supported, mounted=mounted),
             *query_problems.values(),
             *unavailable.values(),
-            *await refused_pods(api, objects.get(("StatefulSet", names.cluster)), bodies),
+            *await refused_pods(api, statefulset, pod_bodies),
         ],
         optional_kinds=kinds - unavailable.keys(),
-        source_certificate=_has_client_certificate(cluster, named),
-        source_key=_secret_has_keys(named, cluster.spec.source.credentials_secret_ref, PUBLIC_KEY),
-        query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, bodies),
+        source_certificate=_has_client_certificate(cluster, named_secrets),
+        source_key=_secret_has_keys(named_secrets, cluster.spec.source.credentials_secret_ref, PUBLIC_KEY),
+        query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, pod_bodies),
         filters_supported=supported,
         dotted_users=dotted_users(access, passwords),
         lost_filters=frozenset(lost),
-        stalled_backup_jobs=stalled,
+        stalled_backup_jobs=stalled_jobs,
         fill_job=await read_job(api, cluster.namespace, names.fill) if cluster.spec.source.auto_fill else None,
         cluster_id=cluster.cluster_id,
         source_services=services,
         # Pods in other namespaces are left out: the cluster's owner may have no right to see them.
         server_pods=await server_pods(api, [one for one in services if one.namespace == cluster.namespace]),
     )
-    return Observation(observed, certificates, token, targets, admin.get(READ_TOKEN))
+    certificates = Certificates(ca, tls) if ca or tls else None
+    return Observation(observed, certificates, admin.get("token"), targets, admin.get(READ_TOKEN))
+
+
+def _own_secret(cluster: Cluster, objects: Mapping[ObjectKey, Json], name: str) -> dict[str, str]:
+    """Return the values of a Secret that the operator has generated for this cluster.
+
+    One that an earlier cluster of this name left behind counts as empty, and so is generated again: the owner of that
+    cluster may know its contents.
+    """
+    secret = objects.get(("Secret", name))
+    return secret_values(secret) if secret is not None and _is_owned(secret, cluster.uid) else {}
+
+
+def _targets(
+    names: Names, pod_bodies: list[Json], statefulset_uid: object, ca: str | None, token: str | None
+) -> dict[str, Target]:
+    """Return the admin API of each pod that has an address, except for pods of an earlier BinlogCluster."""
+    if ca is None or not token:
+        return {}
+    targets = {}
+    for body in pod_bodies:
+        pod = str(dig(body, "metadata", "name"))
+        ip = dig(body, "status", "podIP")
+        if ip and not _has_old_statefulset(body, statefulset_uid):
+            targets[pod] = Target(str(ip), names.host(pod), ca, token)
+    return targets
+
+
+async def _pods(
+    nodes: HttpNodes, cluster: Cluster, bodies: list[Json], targets: Mapping[str, Target], now: datetime
+) -> list[PodView]:
+    """Poll all nodes at the same time, and return the cluster's pods by ordinal."""
+    pods = await asyncio.gather(*(_pod(nodes, cluster, body, targets, now) for body in bodies))
+    return sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal)
+
+
+async def _stalled_backups(
+    api: Api, cluster: Cluster, cron_job: Json | None, now: datetime
+) -> Sequence[DeleteBackupJob]:
+    if cron_job is None or not _is_owned(cron_job, cluster.uid):
+        return []
+    return await stalled_backup_jobs(api, cluster.namespace, cron_job, now)
 
 
 def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
@@ -188,8 +216,8 @@ async def _get(
             return (kind, name), None  # a role written for an earlier release lacks this permission
         if kind not in OPTIONAL or error.status != 500:
             raise
-        text = f"the API server cannot read {kind}s, so this cluster's {kind} is left unchanged: {error.message}"
-        unavailable[kind] = Problem("ApiServerFails", text)
+        summary = f"the API server cannot read {kind}s, so this cluster's {kind} is left unchanged"
+        unavailable[kind] = Problem("ApiServerFails", summary, cause=error.message)
         return (kind, name), None
 
 
@@ -423,11 +451,11 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         if ref is not None and (problem := _problem(cluster, what, ref.name, keys, named.get(ref.name))) is not None
     ]
     if access.users and _secret_has_keys(named, access.users_secret_ref, USERS):
-        text = f"access.users is ignored, because the users Secret has its own {USERS}: remove one of the two"
-        problems.append(Problem("UsersListedTwice", text))
+        summary = f"access.users is ignored, because the users Secret has its own {USERS}"
+        problems.append(Problem("UsersListedTwice", summary, advice="remove one of the two"))
     if access.tls.issuer_ref is not None and "Certificate" not in kinds:
-        text = "access.tls.issuerRef is set, but cert-manager is not installed: install it, or remove issuerRef"
-        problems.append(Problem("CertManagerMissing", text))
+        summary = "access.tls.issuerRef is set, but cert-manager is not installed"
+        problems.append(Problem("CertManagerMissing", summary, advice="install it, or remove issuerRef"))
     return problems
 
 
@@ -454,11 +482,9 @@ def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]])
     for name, account in cluster.spec.access.query_accounts.items():
         secret = account.password_secret_ref.name
         if account.user in reserved:
-            text = (
-                f"queryAs of user {name} is ignored, because it names the {reserved[account.user]} account: create a "
-                "separate account on the source"
-            )
-            problems[name] = Problem("QueryAsAccountReserved", text)
+            summary = f"queryAs of user {name} is ignored, because it names the {reserved[account.user]} account"
+            advice = "create a separate account on the source"
+            problems[name] = Problem("QueryAsAccountReserved", summary, advice=advice)
         elif problem := _problem(cluster, "QueryAs", secret, (account.password_key,), named.get(secret)):
             problems[name] = problem
     return problems
@@ -493,10 +519,10 @@ def _problem(
 ) -> Problem | None:
     if found is None:
         needs = f" with the keys {' and '.join(keys)}" if keys else ""
-        text = f"Secret {name} does not exist in namespace {cluster.namespace}: create it{needs}"
-        return Problem(f"{what}SecretMissing", text)
+        summary = f"Secret {name} does not exist in namespace {cluster.namespace}"
+        return Problem(f"{what}SecretMissing", summary, advice=f"create it{needs}")
     missing = [key for key in keys if not found.get(key)]
     if missing:
-        text = f"Secret {name} has no key {' and no key '.join(missing)}, or it is empty: add it"
-        return Problem(f"{what}KeyMissing", text)
+        summary = f"Secret {name} has no key {' and no key '.join(missing)}, or it is empty"
+        return Problem(f"{what}KeyMissing", summary, advice="add it")
     return None

@@ -15,6 +15,7 @@ from datetime import UTC, datetime, timedelta
 
 from pydantic import ValidationError
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.certificates import certificate_expiry, host_names, renew
@@ -22,14 +23,13 @@ from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, Names
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError
 from kingbus_operator.planning.actions import (
-    INDEPENDENT,
     Action,
     AddMember,
     Apply,
     Event,
-    Problem,
     RestartPod,
     SwitchSource,
+    is_independent,
     subject,
 )
 from kingbus_operator.planning.observed import Desired, Observed, dig, number
@@ -97,6 +97,63 @@ class _ClusterCache:
     update_started: datetime | None = None  # when the current operator update started
     failing_since: datetime | None = None  # when the current run of failed reconciliations started
     progress: tuple[object, datetime] | None = None  # last progress marker, and when it last changed
+
+
+class _Execution:
+    """The failures so far while one plan is executed, which decide whether its further actions may run.
+
+    :ivar planned: the plan, with those failures added for the status
+    :ivar rejection: the API server's first rejection of an action that later ones may depend on
+    """
+
+    def __init__(self, planned: Plan, cache: _ClusterCache, now: datetime) -> None:
+        self.planned = planned
+        self.rejection: ApiError | None = None
+        self._is_outdated = False  # whether an object to apply has changed since it was observed
+        self._cache = cache
+        self._now = now
+
+    def may_run(self, action: Action) -> bool:
+        """Return whether to run an action. After a rejection or an apply's conflict, it may lack what it depends on."""
+        if is_independent(action):
+            return True
+        if self._is_outdated:
+            return False
+        # A source switch is too urgent to wait for other problems.
+        return self.rejection is None or isinstance(action, SwitchSource)
+
+    def record_node_error(self, action: Action, error: NodeError) -> None:
+        """Record a command that a node has refused or not answered."""
+        log.warning("%s: %s", action, error)
+        if not error.refused:
+            self.planned = replace(self.planned, failures=(*self.planned.failures, str(error)))
+        elif isinstance(action, AddMember):  # the leader may not be able to resolve the pod's name yet
+            self.planned = replace(self.planned, progress=f"{self.planned.progress}: {error}")
+        elif isinstance(action, SwitchSource):
+            missing = f"; missing: {error.missing}" if error.missing else ""
+            problem = Problem("SourceSwitchRefused", ", ".join(action.endpoints), cause=f"{error}{missing}")
+            self._cache.switch_refused = action.endpoints, problem, self._now
+            self._add_problem(problem)
+        else:
+            self._add_problem(Problem("NodeRefused", str(error)))
+
+    def record_rejection(self, action: Action, error: ApiError) -> None:
+        """Record a request that the API server finds invalid or forbidden."""
+        self._add_problem(Problem("ApiServerRefused", _rejection(action, error)))
+        if is_independent(action):  # drop it from the plan, so that it is retried only at the normal interval
+            others = tuple(other for other in self.planned.actions if other is not action)
+            self.planned = replace(self.planned, actions=others)
+        elif self.rejection is None:
+            self.rejection = error
+
+    def record_conflict(self, action: Action, error: ApiError) -> None:
+        """Record a request that may succeed in the next reconciliation, and so is no problem."""
+        log.info("%s will be retried: %s", type(action).__name__, error)
+        if isinstance(action, Apply):
+            self._is_outdated = True
+
+    def _add_problem(self, problem: Problem) -> None:
+        self.planned = replace(self.planned, problems=(*self.planned.problems, problem))
 
 
 class Reconciler:
@@ -269,55 +326,28 @@ class Reconciler:
     async def _act(
         self, actor: Actor, planned: Plan, cache: _ClusterCache, now: datetime, emitted: list[Event]
     ) -> tuple[Plan, ApiError | None]:
-        """Execute a plan. Return it with the problems found, and the API server's first rejection.
-
-        An action may depend on earlier ones, so only independent actions run after a rejection or an apply conflict.
-        """
-        problems = list(planned.problems)
-        refused: ApiError | None = None
-        outdated = False
+        """Execute a plan. Return it with the problems found, and the API server's first rejection."""
+        execution = _Execution(planned, cache, now)
         for action in _with_dry_run(planned.actions):
-            independent = isinstance(action, INDEPENDENT) or (isinstance(action, Apply) and action.is_independent)
-            if outdated and not independent:
+            if not execution.may_run(action):
                 continue
-            if refused is not None and not (independent or isinstance(action, SwitchSource)):
-                continue  # a source switch is too urgent to wait for other problems
             self._require_lease()
             try:
                 event = await actor.act(action)
             except NodeError as error:
-                log.warning("%s: %s", action, error)
-                if not error.refused:
-                    planned = replace(planned, failures=(*planned.failures, str(error)))
-                    continue
-                if isinstance(action, AddMember):  # the leader may not be able to resolve the pod's name yet
-                    planned = replace(planned, progress=f"{planned.progress}: {error}")
-                    continue
-                if not isinstance(action, SwitchSource):
-                    problems.append(Problem("NodeRefused", str(error)))
-                    continue
-                missing = f"; missing: {error.missing}" if error.missing else ""
-                problem = Problem("SourceSwitchRefused", f"{', '.join(action.endpoints)}: {error}{missing}")
-                cache.switch_refused = action.endpoints, problem, now
-                problems.append(problem)
+                execution.record_node_error(action, error)
             except ApiError as error:
-                budget = isinstance(action, RestartPod) and error.status == 429
                 if error.rejected and not error.conflict:
-                    problems.append(Problem("ApiServerRefused", _rejection(action, error)))
-                    if independent:  # retry at the normal interval
-                        planned = replace(planned, actions=tuple(a for a in planned.actions if a is not action))
-                    else:
-                        refused = refused or error
-                    continue
-                if not (error.conflict or budget):
+                    execution.record_rejection(action, error)
+                elif error.conflict or _is_blocked_by_budget(action, error):
+                    execution.record_conflict(action, error)
+                else:
                     raise
-                log.info("%s will be retried: %s", type(action).__name__, error)
-                outdated = outdated or isinstance(action, Apply)
             else:
                 if event is not None:
                     log.info("%s: %s", event.reason, event.message)
                     emitted.append(event)
-        return replace(planned, problems=tuple(problems)), refused
+        return execution.planned, execution.rejection
 
     def _without_refused(self, planned: Plan, cache: _ClusterCache, now: datetime) -> Plan:
         """Drop a recently refused source switch from the plan, but keep reporting its problem."""
@@ -372,6 +402,11 @@ class Reconciler:
     def _require_lease(self) -> None:
         if not self._may_act():
             raise LeaseLost
+
+
+def _is_blocked_by_budget(action: Action, error: ApiError) -> bool:
+    """Return whether the PodDisruptionBudget does not allow a pod's eviction now."""
+    return isinstance(action, RestartPod) and error.status == 429
 
 
 def _with_stall(planned: Plan, observed: Observed, cluster: str, cache: _ClusterCache, now: datetime) -> Plan:

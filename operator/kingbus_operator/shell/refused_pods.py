@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
-from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import dig, number
 
 _MAX_MESSAGE_LENGTH: Final = 1000

@@ -44,7 +44,7 @@ def deleted(world: Model, ordinal: int) -> None:
 
 def problems(world: Model) -> dict[str, str]:
     """Return the messages of the problems that need an administrator, by reason."""
-    return {problem.reason: problem.message for problem in plan(world.wanted, world.observed()).problems}
+    return {problem.code: str(problem) for problem in plan(world.wanted, world.observed()).problems}
 
 
 def assert_healthy(world: Model) -> None:
@@ -578,7 +578,7 @@ def test_advice_for_terminating_claims_preserves_log(size: int, doomed: tuple[in
     for _ in range(20):
         for _ in range(6):
             world.step()
-        reported = " ".join(problem.message for problem in plan(world.wanted, world.observed()).problems)
+        reported = " ".join(str(problem) for problem in plan(world.wanted, world.observed()).problems)
         if not reported:
             break
         if scaled := re.search(r"`kubectl scale blc orders --replicas=(\d)`", reported):
@@ -621,9 +621,9 @@ def test_volume_copies_from_another_namespace_are_recognized() -> None:
         return replace(pod, node=node_view(status, {}, f"{pod.name}.{NAME}-nodes.default.svc"))
 
     (problem,) = plan(world.wanted, replace(seen, pods=[copied(pod) for pod in seen.pods])).problems
-    assert problem.reason == "CopiesOfAnotherCluster"
-    assert f"whose voters are {', '.join(there)}" in problem.message
-    assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in problem.message
+    assert problem.code == "CopiesOfAnotherCluster"
+    assert f"whose voters are {', '.join(there)}" in str(problem)
+    assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in str(problem)
 
 
 def test_every_apply_has_resource_version_precondition() -> None:

@@ -46,7 +46,7 @@ def reconcile(wanted, passwords, pods=()):
     observed = observe_objects(objects, wanted.cluster).observed
     actions = plan(replace(desired(), cluster=wanted.cluster), replace(observed, pods=())).actions
     (admin,) = [one.manifest for one in actions if isinstance(one, Apply) and one.name == "orders-admin"]
-    return secret_values(admin)[USERS], [problem.reason for problem in observed.problems]
+    return secret_values(admin)[USERS], [problem.code for problem in observed.problems]
 
 
 def logins(directory, files):

@@ -47,7 +47,7 @@ def test_missing_archive_secrets_and_keys_are_reported() -> None:
 
     def problems(held: Mapping[str, Json]) -> set[str]:
         found = observe_objects({("Secret", name): body for name, body in held.items()}, cluster).observed.problems
-        return {problem.reason for problem in found if problem.reason.startswith("Archive")}
+        return {problem.code for problem in found if problem.code.startswith("Archive")}
 
     assert problems({"keys": secret({"key": "x"}), "ca": secret({"tls.crt": "x"})}) == {
         "ArchiveCredentialsSecretMissing",

@@ -334,7 +334,7 @@ def test_reclaim_delete_keeps_volume_of_another_cluster() -> None:
     world.change(replicas=5)
     for _ in range(12):
         world.step()
-    assert [problem.reason for problem in world.step().problems] == ["DiskOfAnotherCluster"]
+    assert [problem.code for problem in world.step().problems] == ["DiskOfAnotherCluster"]
     world.change(replicas=3)
     for _ in range(20):
         world.step()
@@ -566,8 +566,8 @@ def test_foreign_object_with_same_name_is_not_adopted(kind: str, thing: str) -> 
 
     assert result.actions == ()
     (problem,) = result.problems
-    assert problem.reason == "NameTaken"
-    assert problem.message.startswith(f"{kind} {thing} already exists and belongs to another application")
+    assert problem.code == "NameTaken"
+    assert str(problem).startswith(f"{kind} {thing} already exists and belongs to another application")
     assert world.objects == {(kind, thing): theirs}
 
     del world.objects[kind, thing]
@@ -582,8 +582,8 @@ def test_foreign_claim_is_not_adopted() -> None:
     result = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
     assert result.actions == ()
     (problem,) = result.problems
-    assert problem.reason == "NameTaken"
-    assert problem.message.startswith(f"PersistentVolumeClaim data-{NAME}-0 already exists and belongs to another")
+    assert problem.code == "NameTaken"
+    assert str(problem).startswith(f"PersistentVolumeClaim data-{NAME}-0 already exists and belongs to another")
 
     beyond = replace(theirs, name=f"data-{NAME}-3", ordinal=3)
     assert plan(world.wanted, replace(world.observed(), foreign_claims=[beyond])).problems == ()
@@ -597,7 +597,7 @@ def test_object_owned_by_another_cluster_is_not_adopted() -> None:
     world.objects["Service", f"{NAME}-nodes"] = {"metadata": metadata}
     result = world.reconcile()
     assert result.actions == ()
-    assert "belongs to BinlogCluster others" in result.problems[0].message
+    assert "belongs to BinlogCluster others" in str(result.problems[0])
 
     metadata["ownerReferences"] = [other]  # left by a cluster of the same name, so the garbage collector deletes it
     result = world.reconcile()

@@ -95,7 +95,7 @@ def test_an_unusable_account_is_reported_and_left_out_of_the_users_file(account,
     observed = observe_objects(
         {("Secret", name): secret(data) for name, data in secrets.items() if data}, cluster
     ).observed
-    assert [problem.reason for problem in observed.problems] == ([reason] if reason else [])
+    assert [problem.code for problem in observed.problems] == ([reason] if reason else [])
 
     actions = plan(replace(desired(), cluster=cluster), observed).actions
     (admin,) = [one.manifest for one in actions if isinstance(one, Apply) and one.name == "orders-admin"]

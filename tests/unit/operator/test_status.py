@@ -10,10 +10,11 @@ import pytest
 from unit.operator.model import Model, desired, name, running
 from unit.operator.statuses import LATER, NOW, condition, status_of, with_archive
 
+from kingbus_node.util.problems import Message, Problem
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.status import Status
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.node_status import node_view
-from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.status import events, failure_status, status, without_volatile
@@ -179,8 +180,8 @@ def test_missing_secret_key_is_reported_as_cause_of_source_failure() -> None:
     problem = Problem("SourceCredentialsKeyMissing", "Secret orders-source has no key password")
     seen = with_source(world, SourceView("db:3306", "connecting", "access denied", configured=("db:3306",)))
     found = status_of(world, replace(seen, problems=[problem]))
-    assert condition(found, "SourceConnected")["message"] == problem.message
-    assert condition(found, "Degraded")["reason"] == problem.reason
+    assert condition(found, "SourceConnected")["message"] == str(problem)
+    assert condition(found, "Degraded")["reason"] == problem.code
     assert found["phase"] == "Degraded"
 
 
@@ -422,3 +423,13 @@ def test_node_with_full_disk_is_reported_with_advice() -> None:
         degraded["message"]
     )
     assert node_view({**full, "copying": {"done_bytes": 5}}, {}).suspended is None, "that is how it gets the log"
+
+
+def test_command_of_a_problem_is_spelt_for_the_plugin_in_conditions_and_events() -> None:
+    world = running()
+    problem = Problem("SourceNotListed", "it is not listed", advice=Message("Run ", suggest("source promote")))
+    found = status_of(world, replace(world.observed(), problems=[problem]))
+    text = "it is not listed. Run `kubectl kingbus source promote`"
+    assert [condition(found, kind)["message"] for kind in ("Degraded", "Healthy", "Stalled")] == [text] * 3
+    assert found["verdict"] == f"Degraded: {text}"
+    assert f"SourceNotListed: {text}" in [event.message for event in events(status_of(world), found)]

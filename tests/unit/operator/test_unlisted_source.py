@@ -56,7 +56,7 @@ def test_source_stays_also_if_the_pods_got_the_error_while_there_was_no_leader()
     cluster.world.settle()
     cluster.world.endpoints = (DB2,)
     planned = cluster.plan()
-    assert (planned.actions, [problem.reason for problem in planned.problems]) == ((), ["SourceNotListed"])
+    assert (planned.actions, [problem.code for problem in planned.problems]) == ((), ["SourceNotListed"])
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from kingbus_operator.shell import watch as module
 
 
 def resources(plural, kind):
-    return {"resources": [{"name": plural, "singularName": "", "kind": kind, "namespaced": True, "verbs": VERBS}]}
+    verbs = ["list", "watch"]
+    return {"resources": [{"name": plural, "singularName": "", "kind": kind, "namespaced": True, "verbs": verbs}]}
 
 
-VERBS = ["list", "watch"]
 DISCOVERY = {
     "/api": {"versions": ["v1"]},
     "/api/v1": resources("namespaces", "Namespace"),
