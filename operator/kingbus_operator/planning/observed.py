@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, OWN, RESTARTED_ANNOTATION, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.actions import DeleteBackupJob, Problem
+from kingbus_operator.planning.actions import DeleteBackupJob
 
 ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
 MAX_PODS = 7  # maximum of ``spec.replicas``
@@ -78,7 +79,6 @@ class ServerView:
     """A managed database server."""
 
     server: str
-    answers: bool
     may_be_empty: bool | None  # None if not reported
     unfinished: bool  # whether a command is changing its data, or was interrupted
     role: str = "candidate"  # or source, or former source
@@ -87,6 +87,11 @@ class ServerView:
     takes_reads: bool = False
     lag_seconds: float | None = None  # None unless it is a replica
     problem: str = ""
+
+    @property
+    def answers(self) -> bool:
+        """Return whether the leader can reach the server."""
+        return self.state not in ("down", "unknown")
 
 
 @dataclass(frozen=True, slots=True)
