@@ -5,17 +5,25 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from kingbus_node.config.schema import CONFLICT, ArchiveReaderConfig, Config, RaftSettings, SourceSettings
+from kingbus_node.config.schema import (
+    CONFLICT,
+    ArchiveReaderConfig,
+    Config,
+    ConfigProblem,
+    RaftSettings,
+    SourceSettings,
+)
 from kingbus_node.config.warnings import find_warnings
 from kingbus_node.util import text_files, units
 from kingbus_node.util.addresses import Address, is_ip_address
+from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.validation import explain
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
@@ -32,13 +40,29 @@ _PATTERNS_IN_WORDS = {
 }
 
 
-class ConfigError(Exception):
-    """An invalid configuration. ``str()`` has one line per problem, each with the key's path."""
+class ConfigError(ProblemError):
+    """An invalid configuration. ``str()`` has one line per problem, each with the key's path.
 
-    def __init__(self, where: str, problems: list[str]) -> None:
+    :ivar where: the file or the section that has the problems
+    :ivar invalid_settings: the problems that validation has found, each with its key
+    :ivar problems: the lines that describe all problems, also those of the file as a whole
+    """
+
+    def __init__(self, where: str, problems: Sequence[ConfigProblem | Text]) -> None:
         self.where = where
-        self.problems = problems
-        super().__init__(f"{where}: {problems[0]}" if len(problems) == 1 else "\n  ".join([f"{where}:", *problems]))
+        self.invalid_settings: list[ConfigProblem] = []
+        lines: list[Text] = []
+        for problem in problems:
+            if isinstance(problem, ConfigProblem):
+                self.invalid_settings.append(problem)
+                lines += problem.text.split("\n")
+            else:
+                lines.append(problem)
+        self.problems = [str(line) for line in lines]
+        if len(lines) == 1:
+            super().__init__(Message(where, ": ", lines[0]))
+        else:
+            super().__init__(Message.join("\n  ", [f"{where}:", *lines]))
 
 
 _MAY_BE_MISSING = (("node", "data_dir"), ("admin", "read_token_file"))
@@ -65,9 +89,11 @@ def load(
         written, _ = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path))
         for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in leaves(config)]):
             warn(warning)
-    if unreadable := list(
-        _unreadable_files(config.source, ("source",)) if reloading else _unreadable_files(config, ())
-    ):
+    if reloading:
+        unreadable = list(_unreadable_files(config.source, ("source",)))
+    else:
+        unreadable = list(_unreadable_files(config, ()))
+    if unreadable:
         raise ConfigError(str(path), unreadable)
     return config
 
@@ -192,8 +218,7 @@ def _validate(
     try:
         return model.model_validate(overridden, context={"base": base})
     except ValidationError as error:
-        problems = [_format_error(details, names) for details in error.errors(include_url=False)]
-        raise ConfigError(where, "\n".join(problems).split("\n")) from None  # conflicts arrive as one multi-line error
+        raise ConfigError(where, _problems_of(error, names)) from None
 
 
 def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings:
@@ -204,13 +229,14 @@ def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings
     source: dict[str, object] = dict(config.source)
     for name, value in changes.items():
         current = source.get(name)
-        section = dict(current) if isinstance(current, BaseModel) and isinstance(value, Mapping) else None
-        source[name] = value if section is None or not isinstance(value, Mapping) else {**section, **value}
+        if isinstance(current, BaseModel) and isinstance(value, Mapping):
+            source[name] = {**dict(current), **value}
+        else:
+            source[name] = value
     try:
         return Config.model_validate({**dict(config), "source": source}).source
     except ValidationError as error:
-        problems = [_format_error(details, {}) for details in error.errors(include_url=False)]
-        raise ConfigError("source settings", "\n".join(problems).split("\n")) from None
+        raise ConfigError("source settings", _problems_of(error, {})) from None
 
 
 def _apply_environment(
@@ -249,14 +275,23 @@ def _environment_value(text: str) -> object:
     return text or None
 
 
-def _format_error(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
+def _problems_of(error: ValidationError, names: Mapping[tuple[str, ...], str]) -> list[ConfigProblem]:
+    """Convert pydantic's errors. `names` has the environment variable behind each overridden key."""
+    problems: list[ConfigProblem] = []
+    for details in error.errors(include_url=False):
+        if details["type"] == CONFLICT:  # all conflicts arrive as one error
+            problems += details["ctx"]["problems"]
+        else:
+            key = ".".join(str(part) for part in details["loc"])
+            problems.append(ConfigProblem(key, _format_error(key, details, names)))
+    return problems
+
+
+def _format_error(path: str, details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
     kind = details["type"]
     location = details["loc"]
-    path = ".".join(str(part) for part in location)
     name = names.get(tuple(str(part) for part in location))
     at = f"{path} (from {name})" if name else path
-    if kind == CONFLICT:
-        return details["msg"]
     if kind == "extra_forbidden":
         return f"{at}: unknown key; {_suggest_keys(location)}"  # without its value, which may be a misplaced password
     if kind == "missing":
@@ -289,7 +324,7 @@ def _suggest_keys(location: tuple[int | str, ...]) -> str:
     return f"did you mean {close[0]}?" if close else f"expected one of {', '.join(model.model_fields)}"
 
 
-def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[str]:
+def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[ConfigProblem]:
     for path, value in leaves(section, above):
         if isinstance(value, Path) and path not in _MAY_BE_MISSING:
             try:
@@ -298,7 +333,8 @@ def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[st
                 with value.open("rb"):
                     pass
             except OSError as error:
-                yield f"{'.'.join(path)}: {str(value)!r}: expected a readable file ({error.strerror})"
+                key = ".".join(path)
+                yield ConfigProblem(key, f"{key}: {str(value)!r}: expected a readable file ({error.strerror})")
 
 
 def leaves(section: BaseModel, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], object]]:

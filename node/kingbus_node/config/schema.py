@@ -6,7 +6,7 @@ import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, model_validator
 from pydantic.fields import FieldInfo
@@ -34,10 +34,18 @@ from kingbus_node.config.values import (
     with_default_port,
 )
 from kingbus_node.util.addresses import ADMIN_PORT, MYSQL_PORT, RAFT_PORT, Address
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.suggestions import Spelling, suggest
 
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
 CONFLICT = "kingbus_contradiction"
+"""The type of pydantic's error for keys that conflict. Its context has their `ConfigProblem` list as ``problems``."""
+
+
+class ConfigProblem(NamedTuple):
+    """An invalid setting. `key` is its dotted key, or in a conflict the first one that `text` names."""
+
+    key: str
+    text: str
 
 
 def _advertised(default_port: int) -> BeforeValidator:
@@ -330,7 +338,8 @@ class Config(_Section):
     def _check_conflicts(self) -> Self:
         found = list(_conflicts(self))
         if found:
-            raise PydanticCustomError(CONFLICT, "{text}", {"text": "\n".join(found)})
+            text = "\n".join(problem.text for problem in found)
+            raise PydanticCustomError(CONFLICT, "{text}", {"problems": found, "text": text})
         return self
 
 
@@ -343,106 +352,171 @@ class ArchiveReaderConfig(_Section):
     archive: ArchiveSettings = ArchiveSettings()
 
 
-def _conflicts(config: Config) -> Iterator[str]:
-    """Yield a message for each combination of keys that conflict, although each is valid alone."""
-    source = config.source
-    serve = config.serve
-    storage = config.storage
-    raft = config.raft
-    admin = config.admin
-    if source.server_id == serve.server_id:
-        yield (
-            f"source.server_id and serve.server_id are both {serve.server_id}: expected two different ids, because the "
-            "source sees the first and the replicas see the second"
+def _conflicts(config: Config) -> Iterator[ConfigProblem]:
+    """Yield a problem for each combination of keys that conflict, although each is valid alone."""
+    if config.source.server_id == config.serve.server_id:
+        yield ConfigProblem(
+            "source.server_id",
+            f"source.server_id and serve.server_id are both {config.serve.server_id}: expected two different ids, "
+            "because the source sees the first and the replicas see the second",
         )
+    yield from _source_conflicts(config.source)
+    yield from _start_conflicts(config.source)
+    yield from _certificate_conflicts(config)
+    yield from _storage_conflicts(config.storage)
+    yield from _port_conflicts(config)
+    yield from _raft_address_conflicts(config.raft)
+    yield from _insecure_raft_problems(config.raft)
+    yield from _token_conflicts(config.admin)
+
+
+def _source_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
     if not source.user and source.user_file is None:
-        yield "source.user: missing; expected the replication user's name, or a file with it in source.user_file"
+        yield ConfigProblem(
+            "source.user",
+            "source.user: missing; expected the replication user's name, or a file with it in source.user_file",
+        )
     if source.retry.initial > source.retry.max:
-        yield (
+        yield ConfigProblem(
+            "source.retry.initial",
             f"source.retry.initial ({source.retry.initial:g}s) is longer than source.retry.max "
-            f"({source.retry.max:g}s): expected initial to be at most max"
+            f"({source.retry.max:g}s): expected initial to be at most max",
         )
     if len(set(source.compression)) != len(source.compression):
-        yield f"source.compression is {', '.join(source.compression)}: expected each once, in order of preference"
+        yield ConfigProblem(
+            "source.compression",
+            f"source.compression is {', '.join(source.compression)}: expected each once, in order of preference",
+        )
     if source.failover.mode != "off" and not source.semi_sync:
-        yield (
+        yield ConfigProblem(
+            "source.failover.mode",
             f"source.failover.mode is {source.failover.mode}, but source.semi_sync is false: expected true, because "
-            "without semi-sync a failover can lose committed transactions"
+            "without semi-sync a failover can lose committed transactions",
         )
     if source.failover.admin_password_file is not None and source.failover.admin_user_file is None:
-        yield "source.failover.admin_password_file is set but admin_user_file is not: expected both or none"
+        yield ConfigProblem(
+            "source.failover.admin_password_file",
+            "source.failover.admin_password_file is set but admin_user_file is not: expected both or none",
+        )
     if source.tls.mode.startswith("verify") and source.tls.ca is None:
-        yield f"source.tls.mode is {source.tls.mode}: expected source.tls.ca, the file of the CA to verify against"
+        yield ConfigProblem(
+            "source.tls.mode",
+            f"source.tls.mode is {source.tls.mode}: expected source.tls.ca, the file of the CA to verify against",
+        )
+
+
+def _start_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
     if source.flavor == "mariadb" and MYSQL_GTID_SET.fullmatch(source.start):
-        yield "source.start is a MySQL GTID set, but source.flavor is mariadb: expected a position such as 0-1-5"
+        yield ConfigProblem(
+            "source.start",
+            "source.start is a MySQL GTID set, but source.flavor is mariadb: expected a position such as 0-1-5",
+        )
     if source.flavor == "mysql" and MARIADB_POSITION.fullmatch(source.start):
-        yield "source.start is a MariaDB GTID position, but source.flavor is mysql: expected a set such as uuid:1-5"
-    pairs: dict[str, SourceTls | ServeTls | AdminTls | RaftTls] = {
-        "source.tls": source.tls,
-        "serve.tls": serve.tls,
-        "admin.tls": admin.tls,
-        "raft.tls": raft.tls,
+        yield ConfigProblem(
+            "source.start",
+            "source.start is a MariaDB GTID position, but source.flavor is mysql: expected a set such as uuid:1-5",
+        )
+
+
+def _certificate_conflicts(config: Config) -> Iterator[ConfigProblem]:
+    sections: dict[str, SourceTls | ServeTls | AdminTls | RaftTls] = {
+        "source.tls": config.source.tls,
+        "serve.tls": config.serve.tls,
+        "admin.tls": config.admin.tls,
+        "raft.tls": config.raft.tls,
     }
-    for path, tls in pairs.items():
+    for path, tls in sections.items():
         if (tls.cert is None) != (tls.key is None):
             given, missing = ("cert", "key") if tls.key is None else ("key", "cert")
-            yield f"{path}.{given} is set but {path}.{missing} is not: expected both or none"
-    if (raft.tls.cert is None) != (raft.tls.ca is None):
-        yield "raft.tls: expected ca, cert and key together, or none of them"
+            yield ConfigProblem(
+                f"{path}.{given}", f"{path}.{given} is set but {path}.{missing} is not: expected both or none"
+            )
+    if (config.raft.tls.cert is None) != (config.raft.tls.ca is None):
+        yield ConfigProblem("raft.tls", "raft.tls: expected ca, cert and key together, or none of them")
+
+
+def _storage_conflicts(storage: StorageSettings) -> Iterator[ConfigProblem]:
     if storage.retention.max_bytes is not None and storage.retention.max_bytes < storage.segment_bytes:
-        yield (
+        yield ConfigProblem(
+            "storage.retention.max_bytes",
             f"storage.retention.max_bytes ({storage.retention.max_bytes}) is smaller than storage.segment_bytes "
-            f"({storage.segment_bytes}): expected room for at least one segment"
+            f"({storage.segment_bytes}): expected room for at least one segment",
         )
-    listeners = {"serve.listen": serve.listen, "admin.listen": admin.listen, "raft.listen": raft.listen}
+
+
+def _port_conflicts(config: Config) -> Iterator[ConfigProblem]:
+    listeners = {
+        "serve.listen": config.serve.listen,
+        "admin.listen": config.admin.listen,
+        "raft.listen": config.raft.listen,
+    }
     seen: dict[Address, str] = {}
     for path, listen in listeners.items():
         if listen is None:
             continue
-        if listen.port and listen in seen:
-            yield f"{seen[listen]} and {path} are both {listen}: expected two different ports"
+        if listen.port and listen in seen:  # with port 0, the system chooses a free one for each
+            yield ConfigProblem(
+                seen[listen], f"{seen[listen]} and {path} are both {listen}: expected two different ports"
+            )
         seen.setdefault(listen, path)
+
+
+def _raft_address_conflicts(raft: RaftSettings) -> Iterator[ConfigProblem]:
     if raft.listen is not None and raft.advertise is None and raft.listen.host in _WILDCARD_HOSTS:
-        yield (
+        yield ConfigProblem(
+            "raft.listen",
             f"raft.listen is {raft.listen}, a wildcard address: expected raft.advertise, the address at which other "
-            "nodes reach this one"
+            "nodes reach this one",
         )
     if raft.listen is None and (raft.peers or raft.join):
-        yield "raft.peers is set but raft.listen is not: expected the address on which to listen for other nodes"
+        yield ConfigProblem(
+            "raft.peers",
+            "raft.peers is set but raft.listen is not: expected the address on which to listen for other nodes",
+        )
     if raft.listen is None and raft.advertise is not None:
-        yield "raft.advertise is set but raft.listen is not: expected the address on which to listen for other nodes"
-    yield from _insecure_raft_problems(raft)
+        yield ConfigProblem(
+            "raft.advertise",
+            "raft.advertise is set but raft.listen is not: expected the address on which to listen for other nodes",
+        )
+
+
+def _token_conflicts(admin: AdminSettings) -> Iterator[ConfigProblem]:
     if admin.token_file is None and not admin.listen.is_loopback:
-        yield (
+        yield ConfigProblem(
+            "admin.listen",
             f"admin.listen is {admin.listen}, which other hosts can reach, but admin.token_file is not set: expected a "
-            "token file, or a loopback address such as 127.0.0.1:8080"
+            "token file, or a loopback address such as 127.0.0.1:8080",
         )
     if admin.read_token_file is not None and admin.token_file in (None, admin.read_token_file):
-        yield (
+        yield ConfigProblem(
+            "admin.read_token_file",
             "admin.read_token_file would restrict nobody: expected admin.token_file to name another file, with the "
-            "token for commands"
+            "token for commands",
         )
 
 
-def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
+def _insecure_raft_problems(raft: RaftSettings) -> Iterator[ConfigProblem]:
     """Yield errors in Raft's TLS settings. Without TLS, any client can become leader and get the source's password."""
     if raft.insecure and raft.tls.cert is not None:
-        yield "raft.insecure is true, but raft.tls is set: expected one of them"
-    exposed = [
-        f"{path} is {address}"
-        for path, address in (("raft.listen", raft.listen), ("raft.advertise", raft.advertise))
-        if address is not None and not address.is_loopback
-    ]
-    if not exposed or raft.listen is None or raft.insecure or raft.tls.cert is not None:
+        yield ConfigProblem("raft.insecure", "raft.insecure is true, but raft.tls is set: expected one of them")
+    if raft.listen is None or raft.insecure or raft.tls.cert is not None:
+        return
+    addresses = {"raft.listen": raft.listen, "raft.advertise": raft.advertise}
+    exposed = [key for key, address in addresses.items() if address is not None and not address.is_loopback]
+    if not exposed:
         return
     host = (raft.advertise or raft.listen).host
     if host in _WILDCARD_HOSTS:
         host = "THIS-HOST"
-    yield (
-        f"{' and '.join(exposed)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
+    settings = " and ".join(f"{key} is {addresses[key]}" for key in exposed)
+    # The command stands on a line of its own, and is the same for every reader.
+    create_certificates = Spelling().command(suggest("certs", host, "OTHER-HOST", "OTHER-HOST"))
+    yield ConfigProblem(
+        exposed[0],
+        f"{settings}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
         "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
-        f"  kingbus certs {shell_words(host)} OTHER-HOST OTHER-HOST\n"
+        f"  {create_certificates}\n"
         "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"
         "  tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}\n"
-        "On a trusted network, you can set `insecure: true` instead"
+        "On a trusted network, you can set `insecure: true` instead",
     )

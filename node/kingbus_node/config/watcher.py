@@ -103,7 +103,8 @@ class ConfigWatcher(Background):
                 logger.warning("%s", warning)
             if waiting:
                 logger.warning("restart this node to apply the changes of %s", ", ".join(waiting))
-        self._accepted, self._status = found, replace(_status_of(config), needs_restart=waiting, file_sha256=digest)
+        self._accepted = found
+        self._status = replace(_status_of(config), needs_restart=waiting, file_sha256=digest)
         return True
 
     def _digest(self) -> str:
@@ -115,7 +116,8 @@ class ConfigWatcher(Background):
     def _refuse(self, why: str) -> None:
         if why != self._status.error:
             logger.error("cannot reload the configuration, keeping the previous one: %s", why)
-        self._accepted, self._status = None, replace(self._status, error=why)
+        self._accepted = None
+        self._status = replace(self._status, error=why)
 
 
 def _status_of(config: Config) -> ConfigStatus:

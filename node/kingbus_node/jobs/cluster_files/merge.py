@@ -44,7 +44,14 @@ _Record = dict[str, list[str]]
 
 
 class _Items(Generic[_Value]):
-    """The settings or the files: the `shared` ones, and those `found` in each host's directory."""
+    """Merges one kind of item: the settings, or the files. Values are compared by their digests.
+
+    :ivar shared: the items in the cluster's directory. `merge` gives them their new values
+    :ivar found: for each host, the items in its directory
+    :ivar known: for each host, its record of the values that were copied to it
+    :ivar own: for each host, the items in which it does not follow the shared ones
+    :ivar conflicts: each host and item that was edited both there and in the cluster's directory
+    """
 
     def __init__(self, shared: dict[str, _Value]) -> None:
         self.shared = shared
@@ -58,33 +65,78 @@ class _Items(Generic[_Value]):
         """Those of them whose old value must be kept aside."""
 
     def add_host(self, host: str, found: dict[str, _Value], record: _Record | None, *, extends: bool) -> None:
-        default = [_ABSENT] if record is not None else [_OWN, _ABSENT] if extends else [_OWN]
-        self.found[host], self.known[host] = found, defaultdict(default.copy, record or {})
+        """Add a host's items. `record` is None for an earlier release. `extends`: its file extends the shared one."""
+        if record is not None:
+            unrecorded = [_ABSENT]  # the item is new, so the host follows while it lacks it
+        elif extends:
+            unrecorded = [_OWN, _ABSENT]  # it has its own items, and follows in those that it lacks
+        else:
+            unrecorded = [_OWN]  # its whole copy counts, also in what it leaves out
+        self.found[host] = found
+        self.known[host] = defaultdict(unrecorded.copy, record or {})
 
     def merge(self, item: str, *, is_common: bool, by_majority: bool) -> None:
-        """Decide who follows an item. One that is not `is_common` belongs to each host that has set it."""
-        shared = _digest(self.shared, item)
+        """Decide which hosts have their own value of an item, and whether the shared item takes the hosts' value.
+
+        An item that is not `is_common` belongs to each host that has set it. With `by_majority`, the hosts need not
+        agree, and their commonest value becomes the shared one.
+        """
         found = {host: _digest(values, item) for host, values in self.found.items()}
-        owners = [host for host, digest in found.items() if digest not in self.known[host][item]]
-        owners = [host for host in owners if found[host] != shared or (shared and not is_common)]
-        conflicts = [host for host in owners if is_common and {_OWN, shared}.isdisjoint(self.known[host][item])]
-        if len(owners) < len(found):  # a new item, and beside it an exception for some hosts
-            conflicts = [host for host in conflicts if self.known[host][item] != [_ABSENT]]
-        self.conflicts += ((host, item) for host in conflicts)
-        if is_common and owners and not conflicts:
-            digests = list(found.values())
-            holder = max(found, key=lambda host: (digests.count(found[host]), found[host] == shared))
-            is_everywhere = all(digests) and (len(owners) == len(found) or shared in digests)
-            is_agreed = len(set(digests)) == 1 and (is_everywhere or not found[holder])
-            if found[holder] != shared and (is_agreed or (by_majority and is_everywhere)):
+        owners = [host for host in found if self._is_own(item, host, found[host], is_common=is_common)]
+        if is_common and owners:
+            if conflicts := self._conflicting(item, owners):
+                self.conflicts += ((host, item) for host in conflicts)
+            elif (holder := self._host_to_share(item, found, owners, by_majority=by_majority)) is not None:
                 self._take(item, holder)
                 owners = [host for host in found if found[host] != found[holder]]
         for host in owners:
             self.own[host].add(item)
 
+    def _is_own(self, item: str, host: str, digest: str, *, is_common: bool) -> bool:
+        """Return whether a host's value, which has this `digest`, is its own: rules 1 and 2."""
+        if digest in self.known[host][item]:
+            return False
+        if digest != _digest(self.shared, item):
+            return True
+        return digest != _ABSENT and not is_common
+
+    def _conflicting(self, item: str, owners: Sequence[str]) -> list[str]:
+        """Return those of the `owners` that have edited their copy while the shared item was edited too: rule 4."""
+        shared = _digest(self.shared, item)
+        are_exceptions = len(owners) < len(self.found)
+        conflicts = []
+        for host in owners:
+            known = self.known[host][item]
+            if _OWN in known or shared in known:  # it was no copy, or the shared item is still as it was copied
+                continue
+            if are_exceptions and known == [_ABSENT]:  # a new item, and beside it an exception for some hosts
+                continue
+            conflicts.append(host)
+        return conflicts
+
+    def _host_to_share(
+        self, item: str, found: Mapping[str, str], owners: Sequence[str], *, by_majority: bool
+    ) -> str | None:
+        """Return a host whose value replaces the shared one by rule 3, or None. `found` has each host's digest."""
+        shared = _digest(self.shared, item)
+        digests = list(found.values())
+        # This host has the commonest value. In a tie, the shared value wins.
+        holder = max(found, key=lambda host: (digests.count(found[host]), found[host] == shared))
+        if found[holder] == shared:
+            return None
+        if all(digest == _ABSENT for digest in digests):  # every host has deleted it
+            return holder
+        if _ABSENT in digests:
+            return None
+        if len(owners) < len(found) and shared not in digests:  # some hosts have yet to get an edit of the shared item
+            return None
+        is_unanimous = len(set(digests)) == 1
+        return holder if is_unanimous or by_majority else None
+
     def _take(self, item: str, host: str) -> None:
+        """Give the shared item a host's value, or delete it if the host has none."""
         old = _digest(self.shared, item)
-        if old and all(old not in known[item] for known in self.known.values()):
+        if old and all(old not in known[item] for known in self.known.values()):  # no host has ever had that value
             self.lost.append(item)
         self.taken[item] = host
         if item in self.found[host]:
@@ -95,19 +147,28 @@ class _Items(Generic[_Value]):
     def of(self, host: str, shared: Mapping[str, _Value]) -> dict[str, _Value]:
         """Return a host's own items, and the others of `shared`."""
         found = self.found[host]
-        own = self.own[host]
-        merged = {item: (found if item in own else shared) for item in {**found, **shared}}
-        return {item: values[item] for item, values in merged.items() if item in values}
+        merged = {}
+        for item in {**found, **shared}:
+            values = found if item in self.own[host] else shared
+            if item in values:
+                merged[item] = values[item]
+        return merged
 
     def record(self, host: str, *states: Mapping[str, _Value]) -> _Record:
         """Return the record of a host whose directory may be in any of these states."""
-        followed = {item: sorted({_digest(state, item) for state in states}) for state in states for item in state}
-        return followed | {item: [_OWN, _ABSENT] if item in self.found[host] else [_OWN] for item in self.own[host]}
+        items = [item for state in states for item in state]
+        record = {item: sorted({_digest(state, item) for state in states}) for item in items}
+        for item in self.own[host]:
+            # If the host deletes its own value, it follows again. An item that it leaves out stays out.
+            record[item] = [_OWN, _ABSENT] if item in self.found[host] else [_OWN]
+        return record
 
 
 class Merge:
-    """A directory's contents with its edits merged. `configuration` is the shared file, and `reserved` are the
-    names beside it that are no shared files. Raises ConfigError and OSError.
+    """Reads a cluster's directory, and shows it with its edits merged. Raises ConfigError and OSError.
+
+    `configuration` is the shared file, and `reserved` are the names beside it that are no shared files. `settings` and
+    `files` have the result, and `writes` tells how to store it.
     """
 
     def __init__(self, configuration: Path, hosts: Sequence[str], reserved: Collection[str]) -> None:
@@ -120,6 +181,7 @@ class Merge:
         self._extending = {host for host in hosts if EXTENDS in written[host]}
         # Without the shared configuration, only the hosts' directories are left.
         self._records = {host: _read_record(self._directory / host) if configuration.exists() else {} for host in hosts}
+        # In the first merge of a directory, the hosts' whole copies count, and the shared file may be broken.
         self._is_first = not self._extending and not any(self._records.values())
         try:
             self._stored = _settings(read_document(configuration))
@@ -133,6 +195,7 @@ class Merge:
         self._merge_files({*reserved, *hosts, REPLACED, layout.PEER})
 
     def _read_host(self, host: str) -> layout.Settings:
+        """Return the settings in a host's file, and note if that must be rewritten as a whole, plain one."""
         path = self._directory / host / self._name
         try:
             settings = _settings(read_document(path))
@@ -148,42 +211,42 @@ class Merge:
         return settings
 
     def _merge_settings(self, written: Mapping[str, layout.Settings]) -> None:
+        """Merge the settings that are `written` in each host's file with the shared ones, and validate the result."""
         settings = self.settings
         for host, found in written.items():
             extends = found.pop(EXTENDS, None) is not None
-            settings.add_host(host, found, None if extends else self._records[host].get("settings"), extends=extends)
-        for key in dict.fromkeys(key for found in (self._stored, *written.values()) for key in found):
+            record = None if extends else self._records[host].get("settings")
+            settings.add_host(host, found, record, extends=extends)
+        keys = dict.fromkeys(key for found in (self._stored, *written.values()) for key in found)
+        for key in keys:
             for host in self._unwritten:  # only a script that means to override the shared file writes it that way
                 settings.known[host][key].append(_OWN)
             settings.merge(key, is_common=not layout.is_own(key), by_majority=self._is_first)
         for host in self._hosts:
-            merged = settings.of(host, settings.shared)
-            try:
-                self._configs[host] = parse(layout.nest(merged), layout.INSTALLED, {})
-            except ConfigError as error:
-                own = layout.differing_keys(merged, self._stored)
-                wrong = [problem.partition(":")[0] for problem in error.problems]
-                is_own = self._is_first or any(a.startswith(b) or b.startswith(a) for a in own for b in wrong)
-                raise ConfigError(
-                    str(self._directory / (host if is_own else "") / self._name), error.problems
-                ) from None
+            self._configs[host] = self._validate(host)
+
+    def _validate(self, host: str) -> Config:
+        """Return a host's merged configuration. A ConfigError names the file to correct: its own, or the shared one."""
+        merged = self.settings.of(host, self.settings.shared)
+        try:
+            return parse(layout.nest(merged), layout.INSTALLED, {})
+        except ConfigError as error:
+            own_keys = layout.differing_keys(merged, self._stored)
+            wrong_keys = [problem.key for problem in error.invalid_settings]
+            # Either key may be a section that contains the other.
+            is_own = any(own.startswith(wrong) or wrong.startswith(own) for own in own_keys for wrong in wrong_keys)
+            home = self._directory / host if self._is_first or is_own else self._directory
+            raise ConfigError(str(home / self._name), error.invalid_settings) from None
 
     def _merge_files(self, reserved: Collection[str]) -> None:
+        """Merge the hosts' files with the shared ones. Only a file that some host's configuration names is common."""
         files = self.files
-        top = self._directory
-        named = {}
-        self._links: dict[str, set[str]] = {}
-        for host in self._hosts:
-            home = top / host
-            names = layout.list_files(home, (self._name, layout.TRIAL_DATA, layout.PRIVATE, _SHARED_LINK))
-            links = self._links[host] = {name for name in names if layout.is_link_to(home / name, top / name)}
-            found = {name: content for name in names - links if (content := _read(home / name)) is not None}
-            files.add_host(host, found, self._records[host].get("files"), extends=host in self._extending)
-            named[host] = layout.named_files(self._configs[host], (home, top), functools.partial(_read_any, home, top))
+        self._links: dict[str, set[str]] = {}  # by host: its links to shared files, from an earlier release
+        named = {host: self._add_files_of(host) for host in self._hosts}
         names = {name for host in self._hosts for name in (*files.found[host], *named[host], *self._links[host])}
         common = set().union(*named.values()) - self.own_certificates()
         for name in sorted(names):
-            if (content := _read(top / name)) is not None:
+            if (content := _read(self._directory / name)) is not None:
                 files.shared[name] = content
             for host in self._hosts:
                 known = files.known[host][name]
@@ -191,6 +254,17 @@ class Merge:
                     known.append(_ABSENT)  # it has not left that file out
             is_common = name in common and Path(name).parts[0] not in reserved
             files.merge(name, is_common=is_common, by_majority=self._is_first or content is None)
+
+    def _add_files_of(self, host: str) -> set[str]:
+        """Read the files in a host's directory. Return the names of the files that its node needs."""
+        top = self._directory
+        home = top / host
+        names = layout.list_files(home, (self._name, layout.TRIAL_DATA, layout.PRIVATE, _SHARED_LINK))
+        links = {name for name in names if layout.is_link_to(home / name, top / name)}
+        self._links[host] = links
+        found = {name: content for name in names - links if (content := _read(home / name)) is not None}
+        self.files.add_host(host, found, self._records[host].get("files"), extends=host in self._extending)
+        return layout.named_files(self._configs[host], (home, top), functools.partial(_read_any, home, top))
 
     def own_certificates(self) -> set[str]:
         """Return the names of the certificates and keys of which each of several hosts has its own."""
@@ -223,14 +297,18 @@ class Merge:
 
     def text(self, host: str, document: Mapping[str, object]) -> bytes:
         """Return the configuration of a host, or with "" the shared one, changed so that it holds `document`."""
-        model = self._directory / (host if host or self._stored else self._hosts[0]) / self._name
+        model = self._directory / host / self._name  # it gives the comments and the style
+        if not host and not self._stored:  # the shared file is missing, empty or broken
+            model = self._directory / self._hosts[0] / self._name
         return edited_yaml(model.read_bytes().removeprefix(_SHORT_HEADER), document)
 
     def replaced(self) -> Iterator[tuple[Path, Path]]:
         """Yield each shared file that would lose something which no host has, and where to keep it."""
         kept = self._directory / REPLACED / time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        names = {*self.files.lost, *(self.files.taken.keys() - self.files.shared.keys())}
-        if self.settings.lost or (not self._stored and (self._directory / self._name).exists()):
+        deleted = self.files.taken.keys() - self.files.shared.keys()
+        names = {*self.files.lost, *deleted}
+        is_unreadable = not self._stored and (self._directory / self._name).exists()
+        if self.settings.lost or is_unreadable:
             names.add(self._name)
         return ((self._directory / name, kept / name) for name in sorted(names))
 
@@ -248,18 +326,21 @@ class Merge:
             yield from self._writes_of(host)
 
     def _writes_of(self, host: str) -> Iterator[tuple[Path, bytes | None]]:
+        """Yield one host's `writes`: a record that allows both states, the changed files, and the final record."""
         home = self._directory / host
         read = functools.partial(self.content, host)
         old_settings = self.settings.found[host]
         settings = self.settings.of(host, self.settings.shared)
         names = {*layout.named_files(self._configs[host], (home, self._directory), read), *self.files.own[host]}
-        old, new = self.files.found[host], {name: data for name in names if (data := read(name)) is not None}
+        old = self.files.found[host]
+        new = {name: data for name in names if (data := read(name)) is not None}
         # Nodes may read this directory, so a list of users comes after the files that it names.
         order = sorted(new, key=lambda name: (name.endswith((".yaml", ".yml")), name))
         writes: dict[str, bytes | None] = {name: new[name] for name in order if new[name] != old.get(name)}
         if host in self._unwritten or layout.flatten(layout.nest(settings)) != old_settings:
             writes[self._name] = self.text(host, layout.nest(settings))
-        writes |= dict.fromkeys({*old, *self._links[host]} - new.keys())
+        for name in {*old, *self._links[host]} - new.keys():
+            writes[name] = None
         if (home / _SHARED_LINK).is_symlink():
             writes[_SHARED_LINK] = None
         if writes:
@@ -280,6 +361,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _read_any(home: Path, top: Path, name: str) -> bytes | None:
+    """Read a host's file from its directory `home`, or if it has none, the shared one from `top`."""
     return _read(home / name if (home / name).exists() else top / name)
 
 
