@@ -12,7 +12,7 @@ import json
 import re
 import tempfile
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +33,7 @@ from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
 from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
 
@@ -43,7 +44,7 @@ _RELOAD_TIME: Final = 1.0  # for so long, a node goes by the users that it has r
 
 
 class SpecRollout:
-    """A BinlogCluster in the place of a `Rollout`. Methods raise OperationError, ConfigError and OSError.
+    """Changes a BinlogCluster, as a `Rollout` changes hosts. Methods raise OperationError, ConfigError and OSError.
 
     `reconnect` renews the connection to the admin API, whose pod may have restarted.
     """
@@ -62,7 +63,10 @@ class SpecRollout:
 
     @contextlib.contextmanager
     def read(self, server_ids: tuple[object, object] = (1, 2)) -> Iterator[SpecFiles]:
-        """Read the BinlogCluster and its Secrets."""
+        """Read the BinlogCluster and its Secrets, and yield them as files.
+
+        `server_ids` are those that the source and the replicas see. A job that changes nothing can do with any two.
+        """
         cluster = self._kubectl.get("binlogcluster", self._name)
         self._secrets = Secrets(self._kubectl)
         with tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as links:
@@ -70,15 +74,17 @@ class SpecRollout:
             with contextlib.closing(self.files) as files:
                 try:
                     yield files
-                except OperationError as error:  # its reader could not find a temporary file
-                    paths = re.escape(links) + r"/[-./\w]*\w"
-                    error.args = (re.sub(paths, lambda path: files.describe(Path(path[0])), str(error)),)
+                except OperationError as error:
+                    error.problem = _with_places(error.problem, files)
+                    error.args = (str(error.problem),)
                     raise
 
     @contextlib.contextmanager
     def open(self, directory: Path, client: AdminClient, observer: Observer) -> Iterator[SpecRollout]:
         """Begin a change. `directory` may have the cluster's manifests, which `apply` then keeps up to date."""
-        self._client, self._observer, serving = client, observer, client.serving()
+        serving = client.serving()
+        self._client = client
+        self._observer = observer
         with locked(directory), self.read((serving.source_server_id, serving.server_id)) as files:
             if files.cluster["spec"].get("paused"):
                 raise OperationError(
@@ -122,12 +128,7 @@ class SpecRollout:
                 "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
             )
         if "source" in changed and "keepService" in source["failover"]:
-            trial = self._patch({"source": source}, "--dry-run=server")
-            if "keepService" not in trial["spec"]["source"]["failover"]:  # an earlier CRD drops it without an error
-                raise OperationError(
-                    f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
-                    "longer be updated. Upgrade the CRD and the operator first"
-                )
+            self._check_crd_keeps_service(source)
         if observer.dry_run:
             self._check_users()
             return
@@ -139,6 +140,15 @@ class SpecRollout:
         self._await_pods()
         self._reconnect()
 
+    def _check_crd_keeps_service(self, source: Document) -> None:
+        """Refuse to turn failover off with a CRD that lacks ``keepService``, and would drop it without an error."""
+        trial = self._patch({"source": source}, "--dry-run=server")
+        if "keepService" not in trial["spec"]["source"]["failover"]:
+            raise OperationError(
+                f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
+                "longer be updated. Upgrade the CRD and the operator first"
+            )
+
     def _check_users(self) -> None:
         """Refuse users that the API server or the nodes would not accept, before a Secret or a server is changed."""
         access = self.files.changed_access()
@@ -149,6 +159,7 @@ class SpecRollout:
             self._checked = access
 
     def _patch(self, parts: Document, *options: str) -> Document:
+        """Replace these parts of the spec, unless someone else has changed it since it was read. Return the result."""
         generation = self.files.cluster["metadata"]["generation"]
         operations = [
             {"op": "test", "path": "/metadata/generation", "value": generation},
@@ -163,6 +174,7 @@ class SpecRollout:
             raise OperationError(f"{self._name} was changed meanwhile. Run this command again", Reason.BUSY) from error
 
     def _update_manifests(self, changed: Document) -> None:
+        """Copy the change into the directory's manifests. Without those, tell the user to update their own."""
         if (local := self._local) is not None:
             kubernetes.copy_changes(self.files.cluster, self._secrets.known, self.files, local)
             if local.changes:
@@ -180,9 +192,9 @@ class SpecRollout:
 
     def _await_pods(self) -> None:
         self._observer.step("Wait until the pods have the change")
-        mounted = (
-            MountedFiles(self._kubectl, self._secrets, self.files, self._observer) if self.files.is_tracked else None
-        )
+        mounted = None
+        if self.files.is_tracked:  # users or passwords have changed, which the pods read from mounted Secrets
+            mounted = MountedFiles(self._kubectl, self._secrets, self.files, self._observer)
         if not wait_until(
             lambda: self._is_in_effect(mounted), _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt
         ):
@@ -194,7 +206,10 @@ class SpecRollout:
             self._observer.check_interrupt(_RELOAD_TIME)
 
     def _is_in_effect(self, mounted: MountedFiles | None) -> bool:
-        """A pod that is down reads the new files when it starts."""
+        """Return whether the operator has seen the new spec, the ready pods run it, and they have the `mounted` files.
+
+        A pod that is down reads the new files when it starts.
+        """
         status = self._kubectl.get("binlogcluster", self._name)["status"]
         if status["observedGeneration"] < self.files.cluster["metadata"]["generation"]:
             return False
@@ -207,6 +222,24 @@ class SpecRollout:
 
     def _pods(self) -> list[Document]:
         return list(self._kubectl.get("pods", f"--selector={self.files.cluster['status']['selector']}")["items"])
+
+
+def _with_places(problem: Problem, files: SpecFiles) -> Problem:
+    """Return a problem that names the Secret or the BinlogCluster in place of each of the temporary `files`.
+
+    The user could not find such a file. Its path is plain text, because the loaders that name it also serve the nodes.
+    """
+    temporary_path = re.compile(re.escape(str(files.directory)) + r"/[-./\w]*\w")
+
+    def with_places(text: Text) -> Message:
+        parts = list(Message(text).parts)
+        for index, part in enumerate(parts):
+            if temporary_path.search(str(part)):
+                parts[index] = temporary_path.sub(lambda path: files.describe(Path(path[0])), str(part))
+        return Message(*parts)
+
+    cause = _with_places(problem.cause, files) if isinstance(problem.cause, Problem) else with_places(problem.cause)
+    return replace(problem, summary=with_places(problem.summary), cause=cause, advice=with_places(problem.advice))
 
 
 def _spec_digest(pod: Document) -> object:
