@@ -11,12 +11,20 @@ from typing import Final
 from kingbus_node.dbserver.dialect import Dialect, quote_name
 from kingbus_node.dbserver.facts.grants import GLOBAL, Grants, read_grants
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util.problems import ProblemError
 
 _NO_LIMIT: Final = 2**64 - 1  # DEFAULT would be the global sql_select_limit, which could hide a role
 
 
-class ReadsBinlogError(Exception):
-    """The account has, or may have, a privilege that reads the binlog. The text says what to do, for the client."""
+class ReadsBinlogError(ProblemError):
+    """The account has, or may have, a privilege that reads the binlog. The text says what to do, for the client.
+
+    `remedy` is the part of that advice which corrects the account, or '' if none is known.
+    """
+
+    def __init__(self, summary: str, *, remedy: str = "") -> None:
+        super().__init__(summary, advice=f"{remedy}, and reconnect" if remedy else "")
+        self.remedy = remedy
 
 
 def check_account(source: Queries) -> None:
@@ -42,7 +50,7 @@ def check_grants(readings: Sequence[Grants], dialect: Dialect) -> None:
         lists = "; ".join(f"{', '.join(sorted(names))} ON *.* from {grantee}" for grantee, names in unsafe.items())
         roles = "" if dialect.has_one_active_role else " or from its roles"
         raise ReadsBinlogError(
-            f"its account on the source can read all tables in the binlog. Revoke {lists}{roles}, and reconnect"
+            "its account on the source can read all tables in the binlog", remedy=f"Revoke {lists}{roles}"
         )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -29,6 +30,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words, suggest
 
 _FILTER_STEPS: Final = (
@@ -69,13 +71,26 @@ def remove_user(context: JobContext, request: RemoveUserRequest) -> str | None:
         return _UsersChange(context, deployment).remove(request.name, force=request.force)
 
 
+def _read_optional_password(file: Path | None) -> bytes | None:
+    return None if file is None else read_given_password(file)
+
+
 def _mark(action: str, name: str) -> str:
     """Return the name of the record that exists while a command changes the user's files."""
     return f".{action}-{quote(name, safe='')}"
 
 
+class _AccountUse(Enum):
+    """The state of a user's account on the source, which decides whether it is dropped with the user."""
+
+    NONE = auto()  # the user has no such account
+    SHARED = auto()  # another user has it too
+    FOREIGN = auto()  # ``users add`` did not create it
+    OWN = auto()
+
+
 class _UsersChange:
-    """One job's work on a running cluster. Methods raise OperationError, AdminError, ConfigError and OSError."""
+    """Adds or removes a user of a running cluster. Methods raise OperationError, AdminError, ConfigError, OSError."""
 
     def __init__(self, context: JobContext, deployment: Deployment) -> None:
         self._context = context
@@ -89,23 +104,26 @@ class _UsersChange:
         self._status = self._client.status(disconnected=True)
 
     def add(self, request: AddUserRequest) -> Place:
+        """Add or change the user: its account on the source, then the nodes' files. Return its password's place."""
         name = request.name
         options = request.options
         users = self._users
-        files = request.password_file, request.account_password_file
-        given, for_account = (None if file is None else read_given_password(file) for file in files)
+        given = _read_optional_password(request.password_file)
+        for_account = _read_optional_password(request.account_password_file)
         if options.query_as in reserved_users(self._files.config.source):
             raise OperationError(reserved_user_message(str(options.query_as)), Reason.ACCOUNT)
         mark = _mark("adding", name)  # has the password, whose file a kill can leave without its user
         begun = self._files.recall(mark)
         if name in users.users:
             self._check_change(request, given)
-            file, password = users.password_file(name), users.password(name)
+            file = users.password_file(name)
+            password = users.password(name)
         else:
             password = given or begun or generate_password(())
             file = users.store_password(name, password)
-        for warning in options.tables.warnings() if options.tables else ():
-            self._observer.note(f"Warning: {warning}.")
+        if options.tables:
+            for warning in options.tables.warnings():
+                self._observer.note(f"Warning: {warning}.")
         credentials = users.credentials(name, file) if file else {"user": name}
         if options.query_as is None:
             users.put(credentials, options, None)
@@ -123,14 +141,20 @@ class _UsersChange:
         return self._files.place(file or users.list_file)
 
     def _check_change(self, request: AddUserRequest, password: bytes | None) -> None:
+        """Refuse to give an existing user another `password` or account, or other options without ``--replace``.
+
+        Even then, a user that candidates may replicate as must keep all data.
+        """
         name = request.name
         wanted = request.options
         users = self._users
         current = UserOptions.of(users.users[name])
         if password is not None and password != users.password(name):
             raise OperationError(
-                f"{users.shown} has the user {name} with another password. Leave out --password-file, or change the "
-                f"password with {suggest('passwords rotate', name)}"
+                f"{users.shown} has the user {name} with another password",
+                advice=Message(
+                    "Leave out --password-file, or change the password with ", suggest("passwords rotate", name)
+                ),
             )
         if not (keys := wanted.differences(current)):
             return
@@ -155,26 +179,48 @@ class _UsersChange:
         check_logins(self._deployment.serve_addresses, name, password, options.query_as, self._observer)
 
     def remove(self, name: str, *, force: bool) -> str | None:
+        """Drop the user's account if it is Kingbus's, and remove the user. Return the dropped account, if any."""
         users = self._users
-        user = self._users.users.get(name)
+        user = users.users.get(name)
         # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
-        begun = self._files.recall(mark := _mark("removing", name))
+        begun = self._files.recall(_mark("removing", name))
         # An interrupted `add` may have left an account, most likely under the user's name.
-        account = (user.query_as.user if user.query_as else None) if user else name
-        is_needed = bool(account and users.sharing(account, but=name))
-        is_made = bool(account) and not is_needed and users.made_password(str(account)) is not None
-        if user is None and not is_made and begun is None:
+        account = name if user is None else UserOptions.of(user).query_as
+        use = self._use_of(account, name)
+        if user is None and use is not _AccountUse.OWN and begun is None:
             raise OperationError(f"{users.shown} has no user {name}. Its users are: {', '.join(users.users) or 'none'}")
         if not force:
             self._refuse_if_used(name)
-        if account and is_made:
+        if use is _AccountUse.OWN:
+            assert account is not None
             with self._source() as (source, candidates):
                 QueryAs(users, name, account, source, candidates).drop()
-        elif account and user is not None:
-            why = "another user has it" if is_needed else "`kingbus users add` did not create it"
-            self._observer.note(f"The account {account} stays on the source, because {why}.")
-        earlier = map(Path, (begun or b"").decode().splitlines())
-        deleted = users.delete_passwords(name, earlier)
+        elif use is not _AccountUse.NONE and user is not None:
+            why: Text = "another user has it"
+            if use is _AccountUse.FOREIGN:
+                why = Message(suggest("users add"), " did not create it")
+            self._observer.note(Message(f"The account {account} stays on the source, because ", why, "."))
+        self._remove_from_nodes(name, begun or b"")
+        return account if use is _AccountUse.OWN else None
+
+    def _use_of(self, account: str | None, name: str) -> _AccountUse:
+        """Return the state of the `account` that the user `name` has on the source."""
+        if not account:
+            return _AccountUse.NONE
+        if self._users.sharing(account, but=name):
+            return _AccountUse.SHARED
+        if self._users.made_password(account) is None:
+            return _AccountUse.FOREIGN
+        return _AccountUse.OWN
+
+    def _remove_from_nodes(self, name: str, begun: bytes) -> None:
+        """Delete the user's passwords and its item, and end its connections.
+
+        `begun` is the record of an interrupted run, which has one of the user's password files on each line.
+        """
+        users = self._users
+        mark = _mark("removing", name)
+        deleted = users.delete_passwords(name, [Path(line) for line in begun.decode().splitlines()])
         if not self._observer.dry_run:
             self._files.remember(mark, "".join(f"{file}\n" for file in deleted).encode())
             if users.is_directory:  # there, a password file that outlasts its item would be a user without a filter
@@ -185,7 +231,6 @@ class _UsersChange:
             self._disconnect(name)
             self._files.remember(_mark("adding", name), None)
             self._files.remember(mark, None)
-        return account if is_made else None
 
     def _readers(self, name: str, *, connected: bool) -> list[Replica]:
         return [one for one in self._status.replicas if one.user == name and one.connected is connected]
@@ -197,15 +242,18 @@ class _UsersChange:
         if modes == {"off"} or user is None or not UserOptions.of(user).can_replicate_all:
             return False
         others = [one for one in self._status.servers if one.role != "source"]
-        if others and all(one.state == "up" for one in others):
+        if others and all(one.state == "up" for one in others):  # so the connections tell
             return bool(self._readers(name, connected=True))
+        # One that is away may have any user that a reader has had, or the one that Kingbus gives to its replicas.
         is_first = name == replication_user(self._files.shown(self._files.config.serve.users_file))
         return is_first or any(self._readers(name, connected=state) for state in (True, False))
 
     def _refuse_if_used(self, name: str) -> None:
+        """Refuse to remove a user that a reader is connected with, or may be, or that a candidate may need."""
+        remedy: Text
         if readers := self._readers(name, connected=True):
             problem = f"{name} is in use by {', '.join(one.id for one in readers)}"
-            remedy = "Stop them or give them another user (see `kingbus replicas list`)"
+            remedy = Message("Stop them or give them another user (see ", suggest("replicas list"), ")")
         elif self._may_serve_candidates(name):
             problem = f"a failover candidate that is away may replicate as {name}"
             remedy = "Wait until it is back"
@@ -214,7 +262,9 @@ class _UsersChange:
             remedy = "Try again"
         else:
             return
-        raise OperationError(f"{problem}. Nothing was changed. {remedy}, or add --force", Reason.IN_USE)
+        raise OperationError(
+            f"{problem}. Nothing was changed", Reason.IN_USE, advice=Message(remedy, ", or add --force")
+        )
 
     def _disconnect(self, name: str) -> None:
         """End the user's dumps, which a node of an earlier release would keep."""
@@ -227,7 +277,9 @@ class _UsersChange:
     def _source(self) -> Iterator[tuple[ServerPlan, Sequence[Address]]]:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
         if self._client.stale or not (endpoint := self._status.source.endpoint):
-            raise OperationError("the cluster cannot tell which server is its source. See `kingbus status`")
+            raise OperationError(
+                "the cluster cannot tell which server is its source", advice=Message("See ", suggest("status"))
+            )
         address = Address.parse(endpoint, MYSQL_PORT)
         settings = self._files.config.source
         candidates = [one for one in settings.servers if one != address and settings.failover.mode != "off"]

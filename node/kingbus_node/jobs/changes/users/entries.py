@@ -14,7 +14,9 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, ClusterFiles
 from kingbus_node.serve.sql.privileges import Privilege, Privileges
 from kingbus_node.serve.users import User, UsersError, load_users, plaintext_password
+from kingbus_node.util.problems import Message
 from kingbus_node.util.rotating import companions
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.text_files import decode_password, decode_text
 from kingbus_node.util.yaml_text import parse_yaml
 
@@ -38,9 +40,13 @@ class UserOptions:
 
     @classmethod
     def of(cls, user: User) -> UserOptions:
-        tables = user.tables and TableFilter(
-            tuple(user.tables.include), tuple(user.tables.exclude), views_and_triggers=user.tables.views_and_triggers
-        )
+        tables = None
+        if user.tables is not None:  # without the keys for which the command has no option
+            tables = TableFilter(
+                tuple(user.tables.include),
+                tuple(user.tables.exclude),
+                views_and_triggers=user.tables.views_and_triggers,
+            )
         account = user.query_as.user if user.query_as else None
         return cls(user.privileges, user.require_tls, user.uncompress_events, tables, account)
 
@@ -53,10 +59,13 @@ class UserOptions:
         """Return the keys whose values differ. The order of patterns does not count."""
         keys = [key for key in self.__slots__ if key != "tables" and getattr(self, key) != getattr(other, key)]
         switches = {tables.views_and_triggers for tables in (self.tables, other.tables) if tables}
-        return keys if same_tables(self.tables, other.tables) and len(switches) < 2 else [*keys, "tables"]
+        if not same_tables(self.tables, other.tables) or len(switches) > 1:
+            keys.append("tables")
+        return keys
 
 
 def same_tables(first: TableFilter | None, second: TableFilter | None) -> bool:
+    """Return whether two filters have the same patterns, in any order. None, which is no filter, equals only None."""
     if first is None or second is None:
         return first is second
     return (set(first.include), set(first.exclude)) == (set(second.include), set(second.exclude))
@@ -67,14 +76,22 @@ def privilege_names(privileges: Privileges) -> list[str]:
 
 
 class ClusterUsers:
-    """The users as they are on disk. Methods raise OperationError, ConfigError and OSError."""
+    """Reads the cluster's users, and edits their list and their password files in `files`.
+
+    Methods raise OperationError, ConfigError and OSError.
+
+    :ivar users: the users by name, as they are on disk
+    :ivar is_directory: ``serve.users_file`` is a directory. Each plain file there is a user with that password, and the
+        list only adds options
+    :ivar list_file: the YAML list of users
+    """
 
     def __init__(self, files: ClusterFiles) -> None:
         if not files.exists:
-            raise OperationError(
-                f"{files.directory} has no {CONFIGURATION}. Give --to the directory that `kingbus source prepare` or "
-                "`kingbus setup` has written"
+            advice = Message(
+                "Give --to the directory that ", suggest("source prepare"), " or ", suggest("setup"), " has written"
             )
+            raise OperationError(f"{files.directory} has no {CONFIGURATION}", advice=advice)
         self.files = files
         self._root = files.config.serve.users_file
         stored = files.shown(self._root)
@@ -83,7 +100,7 @@ class ClusterUsers:
         try:
             self.users, _ = load_users(stored)
         except UsersError as error:
-            raise OperationError(str(error)) from error
+            raise OperationError(Message(error)) from error
         listed = parse_yaml(decode_text(files.read(self.list_file) or b"")).value
         self._entries: dict[str, Entry] = {one["user"]: one for one in listed} if isinstance(listed, list) else {}
 
@@ -131,6 +148,7 @@ class ClusterUsers:
         return dict(self._entries[name]["query_as"])
 
     def credentials(self, user: str, file: Path) -> Entry:
+        """Return the keys that name a user or an account, and the file with its password."""
         return {"user": user, "password_file": str(file.relative_to(self.list_file.parent))}
 
     def put(self, credentials: Entry, options: UserOptions, query_as: Entry | None) -> None:
@@ -139,18 +157,20 @@ class ClusterUsers:
         keys = options.differences(UserOptions.of(self.users[name])) if name in self._entries else options.__slots__
 
         def edit(entries: list[Entry]) -> None:
-            number = next((place for place, one in enumerate(entries) if one["user"] == name), len(entries))
-            is_listed = number < len(entries)  # one host's copy may lack the user
-            entry = entries[number] if is_listed else credentials
-            values = {
+            # One host's copy of the list may lack a user that the others have.
+            index = next((place for place, one in enumerate(entries) if one["user"] == name), None)
+            entry = credentials if index is None else entries[index]
+            values = {  # None removes a key
                 "privileges": privilege_names(options.privileges),
                 "require_tls": options.require_tls or None,
                 "uncompress_events": options.uncompress_events or None,
                 "tables": options.tables and _tables_value(options.tables, entry.get("tables", {})),
                 "query_as": query_as,
             }
-            entry = entry | {key: value for key, value in values.items() if key in keys or not is_listed}
-            entries[number : number + 1] = [{key: value for key, value in entry.items() if value is not None}]
+            if index is None:
+                entries.append(_without_none(entry | values))
+            else:
+                entries[index] = _without_none(entry | {key: value for key, value in values.items() if key in keys})
 
         self.files.change_yaml(self.list_file, edit)
 
@@ -161,7 +181,8 @@ class ClusterUsers:
         """
         entry = self._entries.pop(name, {})
         own = {self._file_of(entry), self._file_of(entry.get("query_as", {})), *earlier}
-        if self.is_directory and Path(name).name == name != USERS:  # this file alone makes a user, without any options
+        may_name_file = Path(name).name == name and name != USERS
+        if self.is_directory and may_name_file:  # this file alone makes a user, without any options
             own.add(self._root / name)
         files = sorted(filter(None, own))
         for file in files:
@@ -175,11 +196,13 @@ class ClusterUsers:
         self.files.change_yaml(self.list_file, edit)
 
     def delete_if_unused(self, file: Path) -> None:
+        """Delete a password file and the files of its rotation, if it is the cluster's own, and nothing names it."""
         if self.files.owns(file) and self.files.shown(file) not in self._needed_files():
             for path in (file, *companions(file)):
                 self.files.delete(path)
 
     def _beside(self, name: str) -> Path:
+        """Return the path of a password file beside the list of users."""
         return self.list_file.parent / (f".{name}" if self.is_directory else name)  # any other file there is a user
 
     def _file_of(self, part: Entry) -> Path | None:
@@ -192,9 +215,15 @@ class ClusterUsers:
         return {self.files.shown(path) for path in paths if isinstance(path, Path)}
 
 
+def _without_none(entry: Entry) -> Entry:
+    return {key: value for key, value in entry.items() if value is not None}
+
+
 def _tables_value(tables: TableFilter, old: Entry) -> Entry:
     """Return the value of `tables`, with the keys of the `old` one for which the command has no option."""
     value: Entry = {"include": list(tables.include)}
-    value |= {"exclude": list(tables.exclude)} if tables.exclude else {}
-    value |= {} if tables.views_and_triggers else {"views_and_triggers": False}
+    if tables.exclude:
+        value["exclude"] = list(tables.exclude)
+    if not tables.views_and_triggers:
+        value["views_and_triggers"] = False
     return value | {key: old[key] for key in ("trust_statements", "skip_gtids") if key in old}

@@ -61,12 +61,14 @@ def databases_in(tables: TableFilter, existing: Sequence[str], *, ignore_case: b
 
 
 def plan_unfiltered(dialect: Dialect) -> GrantPlan:
+    """Return the global privileges for a snapshot of all tables."""
     return GrantPlan(
         {ANY_TABLE: frozenset((SELECT, _SHOW_VIEW, _LOCK_TABLES, RELOAD, dialect.binlog_monitor_privilege))}
     )
 
 
 def plan_filtered(tables: TableFilter, catalog: Catalog, dialect: Dialect) -> GrantPlan:
+    """Return the privileges for a snapshot of the tables that a filter allows, by the rules above."""
     allowed = AllowedTables(tables, ignore_case=catalog.ignore_case)
     # Where that privilege also reads the binlog, the node answers SHOW MASTER STATUS with its own account.
     privileges = {ANY_TABLE: frozenset({RELOAD, dialect.binlog_monitor_privilege} - dialect.binlog_reading_privileges)}
@@ -74,7 +76,6 @@ def plan_filtered(tables: TableFilter, catalog: Catalog, dialect: Dialect) -> Gr
     gaps = ["databases that are created later"] if any(name.database is None for name in named) else []
     databases = databases_in(tables, catalog.databases, ignore_case=catalog.ignore_case)
     partial = _partial_databases(databases, allowed, catalog)
-    views, indirect = (set(map(allowed.fold, names)) for names in (catalog.views, catalog.indirect_readers))
     for database in databases:
         scope = allowed.fold(TableName(_spelling(database, catalog), None))
         if scope.database and database not in SYSTEM_SCHEMAS:  # it locks only the tables that it may read
@@ -83,26 +84,53 @@ def plan_filtered(tables: TableFilter, catalog: Catalog, dialect: Dialect) -> Gr
             privileges[scope] = privileges.get(scope, frozenset()) | {SELECT}
         elif _has_table_wildcard(tables, database, allowed, catalog):
             gaps.append(f"views and later tables in {database}{partial[database]}")
-    granted = {allowed.fold(TableName(database, None)).database for database in partial}
-    for name in sorted({*map(allowed.fold, catalog.tables), *(name for name in named if all(name))}):
-        if name.database in granted and allowed.allows(name):
-            if name in views:
-                gaps += [f"the view {name}"] if name in named else []
-            elif name in indirect:
-                gaps.append(f"the MERGE table {name}, which may have a hidden part")
-            else:
-                privileges[name] = frozenset((SELECT,))
+    by_table = _plan_tables(partial, named, allowed, catalog)
+    return GrantPlan({**privileges, **by_table.privileges}, [*gaps, *by_table.gaps])
+
+
+def _plan_tables(
+    databases: Collection[str], named: Sequence[TableName], allowed: AllowedTables, catalog: Catalog
+) -> GrantPlan:
+    """Grant the allowed tables of these databases one by one: those that exist, and those that the filter has `named`.
+
+    A view is never granted, and counts as a gap only if the filter names it.
+    """
+    folded_databases = {allowed.fold(TableName(database, None)).database for database in databases}
+    views = set(map(allowed.fold, catalog.views))
+    indirect_readers = set(map(allowed.fold, catalog.indirect_readers))
+    without_wildcard = [name for name in named if name.database and name.table]
+    privileges = {}
+    gaps = []
+    for name in sorted({*map(allowed.fold, catalog.tables), *without_wildcard}):
+        if name.database not in folded_databases or not allowed.allows(name):
+            continue
+        if name in views:
+            if name in named:
+                gaps.append(f"the view {name}")
+        elif name in indirect_readers:
+            gaps.append(f"the MERGE table {name}, which may have a hidden part")
+        else:
+            privileges[name] = frozenset((SELECT,))
     return GrantPlan(privileges, gaps)
 
 
 def _literal(pattern: str, allowed: AllowedTables) -> TableName:
     """Return the names in a pattern, with None for one that has a wildcard."""
-    parts = (part or "*" for part in split_pattern(pattern))
-    names = (part[1:-1].replace("``", "`") if part.startswith("`") else None if "*" in part else part for part in parts)
-    return allowed.fold(TableName(*names))
+    database, table = split_pattern(pattern)
+    return allowed.fold(TableName(_literal_part(database), _literal_part(table)))
+
+
+def _literal_part(part: str | None) -> str | None:
+    """Return the name in one half of a pattern, without its backticks; None if it is missing or has a wildcard."""
+    if not part:
+        return None
+    if part.startswith("`"):
+        return part[1:-1].replace("``", "`")
+    return None if "*" in part else part
 
 
 def _has_table_wildcard(tables: TableFilter, database: str, allowed: AllowedTables, catalog: Catalog) -> bool:
+    """Return whether a pattern with a wildcard for tables may match in this database, and so allows later tables."""
     return any(
         TablePattern.parse(pattern, ignore_case=catalog.ignore_case).may_match(TableName(database, None))
         for pattern in tables.include
@@ -114,10 +142,14 @@ def _spelling(database: str, catalog: Catalog) -> str | None:
     """Return the name under which every server grants this database and no other, if there is one."""
     escaped = _WILDCARD.sub(r"\\\1", database)
     spellings = {database if is_literal else escaped for is_literal in catalog.partial_revokes}
-    return spelling if len(spellings) == 1 and len(spelling := spellings.pop()) <= _MAX_NAME else None
+    if len(spellings) != 1:  # the name has _ or %, and the servers differ in partial_revokes
+        return None
+    (spelling,) = spellings
+    return spelling if len(spelling) <= _MAX_NAME else None
 
 
 def unescaped(database: str) -> str:
+    """Return the name of the database that a GRANT spells with escaped wildcards."""
     return re.sub(r"\\([_%\\])", r"\1", database)
 
 
@@ -147,7 +179,8 @@ def changes(current: Privileges, wanted: Privileges) -> Iterator[tuple[TableName
     """
     for scope, names in current.items():
         if extra := names - wanted.get(scope, frozenset()):
-            extra |= {CREATE} if scope.table else set()
+            if scope.table:
+                extra |= {CREATE}
             yield scope, extra, extra
     for scope, names in wanted.items():
         temporary = frozenset((CREATE,) if scope.table else ())

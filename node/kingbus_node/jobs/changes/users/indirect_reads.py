@@ -39,7 +39,7 @@ def find_indirect_readers(
     def is_hidden(name: TableName) -> bool:
         return name in found or name.database not in known or not allowed.allows(name)
 
-    while True:
+    while True:  # a reader that is found counts as hidden itself, so repeat until no further one turns up
         more = {
             allowed.fold(reader): reader
             for reader, names in reads.items()
@@ -66,6 +66,7 @@ def _read_by_view(view: TableName, text: str, functions: Collection[TableName]) 
 
 
 def _parts_of(table: TableName, text: str) -> list[TableName] | None:
+    """Return the tables of which a MERGE table consists, or None if its definition does not tell."""
     try:
         return merged_tables(text, Statement(b"", table.database)) if text else None
     except NotUnderstoodError:

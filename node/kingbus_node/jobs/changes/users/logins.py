@@ -12,6 +12,7 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 
 _AT_SOURCE: Final = "SELECT CURRENT_USER() FROM information_schema.SCHEMATA LIMIT 1"
 """A query with a table, which a node cannot answer itself."""
@@ -20,7 +21,7 @@ _AT_SOURCE: Final = "SELECT CURRENT_USER() FROM information_schema.SCHEMATA LIMI
 def check_logins(nodes: Iterable[Address], user: str, password: bytes, account: str | None, observer: Observer) -> None:
     """Raise OperationError unless each node admits the user, and runs its queries under `account`, if it has one."""
     login = Login(user, password, SourceTls(mode="required"))
-    problems = []
+    problems: list[Text] = []
     for node in nodes:
         observer.step(f"Log in to {node} as {user}" + (", and query the source" if account else ""))
         try:
@@ -28,10 +29,14 @@ def check_logins(nodes: Iterable[Address], user: str, password: bytes, account: 
                 if account and (found := connection.value(_AT_SOURCE)).rpartition("@")[0] != account:
                     problems.append(f"{node}: its queries run as {found}, not as {account}")
         except ServerError as error:
-            problems.append(f"{node}: {error}")
+            problems.append(Message(f"{node}: ", error))
     if problems:
         raise OperationError(
-            f"the nodes have the user {user}, but a login from this machine failed ({'; '.join(problems)}). Correct "
-            "that, and run the same command again",
+            Message(
+                f"the nodes have the user {user}, but a login from this machine failed (",
+                Message.join("; ", problems),
+                ")",
+            ),
             Reason.LOGIN,
+            advice="Correct that, and run the same command again",
         )

@@ -15,11 +15,17 @@ from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, Entry, same_tables
 from kingbus_node.jobs.changes.users.source_account import SourceAccount
 from kingbus_node.jobs.cluster_files.files import NodeAccount
+from kingbus_node.serve.users import User
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 class QueryAs:
-    """The `account` of the user `name`. Methods raise OperationError, ServerError and OSError."""
+    """Plans, sets up or drops the `account` on the source under which the queries of the user `name` run.
+
+    `candidates` are the other servers that failover may promote. Methods raise OperationError, ServerError and OSError.
+    """
 
     def __init__(
         self, users: ClusterUsers, name: str, account: str, source: ServerPlan, candidates: Sequence[Address]
@@ -31,7 +37,7 @@ class QueryAs:
         self._session = source.session
         self._candidates = candidates
         self._file = users.made_file(account)
-        self._recorded = users.made_password(account)
+        self._recorded = users.made_password(account)  # None unless ``users add`` has made the account, or begun to
         self._exists = bool(account_hosts(self._session, account))
         self._planned: tuple[SourceAccount, bytes] | None = None
         self._gaps: Sequence[str] = ()
@@ -44,15 +50,16 @@ class QueryAs:
         """Check everything, and return the value of `query_as`. `given` is the account's password, if it was named."""
         users = self._users
         account = self._account
-        holders = users.sharing(account)
-        if known := next((one for one in holders if one.user == self._name), holders[0] if holders else None):
+        known = self._find_holder()
+        if known is not None:
             assert known.query_as is not None
             password = known.query_as.password
             if given not in (None, password):
                 raise self._refusal(f"has another password in {users.shown}", "Leave out --query-as-password-file")
             is_made = password == self._recorded
         elif self._exists:
-            if (password := given or self._recorded or b"") == b"":
+            password = given or self._recorded or b""
+            if not password:
                 raise self._refusal(
                     f"already exists on {self._source.address}",
                     "Choose another name, or to use the account as it is, add --query-as-password-file",
@@ -62,7 +69,7 @@ class QueryAs:
             password = given or self._recorded or generate_password([self._source.variables])
             is_made = True
 
-        if is_made:
+        if is_made:  # by ``users add``, now or earlier. Any other account is only checked
             self._plan_own(password, tables)
         else:
             self._check(self._at_source(password).find_leak(tables))
@@ -73,7 +80,16 @@ class QueryAs:
         users.files.set(self._file, password)
         return users.credentials(account, self._file)
 
+    def _find_holder(self) -> User | None:
+        """Return a user that already has the account: this one if it does, or else the first other one."""
+        holders = self._users.sharing(self._account)
+        for user in holders:
+            if user.user == self._name:
+                return user
+        return holders[0] if holders else None
+
     def _plan_own(self, password: bytes, tables: TableFilter | None) -> None:
+        """Plan the grants of an account that is Kingbus's. Refuse one that serves another filter, or was replaced."""
         others = self._users.sharing(self._account, but=self._name)
         if other := next((one.user for one in others if not same_tables(one.tables, tables)), None):
             raise self._refusal(f"has the grants for {other}, whose filter differs", "Choose another name")
@@ -87,6 +103,7 @@ class QueryAs:
         self._planned = at_source, password
 
     def _check(self, leak: str | None) -> None:
+        """Refuse the account if there is a `leak`: a way in which it reads more than the user's filter allows."""
         if leak:
             raise OperationError(f"{self._name} must not query as {self._account}: {leak}", Reason.ACCOUNT)
 
@@ -113,6 +130,7 @@ class QueryAs:
             self._session.observer.note(f"The grants leave out {gaps}. For a new table, run this command again.")
 
     def _take_back(self, at_source: SourceAccount) -> None:
+        """Drop the account and its record again, if this run has made them. An earlier run's account stays."""
         if self._recorded is None:
             if at_source.is_ours():
                 at_source.drop()
@@ -128,7 +146,11 @@ class QueryAs:
             at_source.drop()
         else:
             self._session.observer.note(
-                f"Warning: the account {self._account} stays on {self._source.address}, because it no longer has the "
-                "password that `kingbus users add` gave it. Drop it yourself if nothing needs it."
+                Message(
+                    f"Warning: the account {self._account} stays on {self._source.address}, because it no longer has "
+                    "the password that ",
+                    suggest("users add"),
+                    " gave it. Drop it yourself if nothing needs it.",
+                )
             )
         self._users.delete_if_unused(self._file)

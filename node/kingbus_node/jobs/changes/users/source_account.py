@@ -38,6 +38,7 @@ from kingbus_node.jobs.changes.users.indirect_reads import Definitions, find_ind
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account, grants_with_each_role
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 
 _DENIED: Final = (ER.TABLEACCESS_DENIED_ERROR, ER.COLUMNACCESS_DENIED_ERROR, ER.DBACCESS_DENIED_ERROR, ER_VIEW_INVALID)
 """The errors for a table that an account may not read. The last is that of a view with SQL SECURITY INVOKER."""
@@ -83,50 +84,62 @@ class SourceAccount:
     def plan(self, tables: TableFilter | None) -> Sequence[str]:
         """Plan the account and its grants, and return the allowed tables that those leave out, as phrases."""
         session = self._session
-        dialect = self._source.dialect
         exists = bool(self._hosts(session))
         refuse_anonymous_account(session, self._account)
         with self._reachable() as others:
             self._refuse_namesakes(others)
             plan = self._plan_grants(tables, list(others.values()))
             current = self._held(session)
-            wanted = dict(plan.privileges)
-            if not self._may_grant(grants.RELOAD, ANY_TABLE) and grants.RELOAD not in current.get(ANY_TABLE, ()):
-                session.observer.note(
-                    f"{session.login.user} cannot grant RELOAD, so a snapshot must lock its tables one by one."
-                )
-                wanted[ANY_TABLE] -= {grants.RELOAD}
-            wanted = {scope: names for scope, names in wanted.items() if names}
+            wanted = self._without_unavailable_reload(plan.privileges, current)
             if exists and all(self._held(server) == wanted for server in (session, *others.values())):
-                return plan.gaps
+                return plan.gaps  # every server already has the right grants
         self._check_may_change()
         self._check_may_grant(current, wanted)
-        # If the CREATE USER were not logged, a GRANT would give a replica the account without a password.
-        is_replaced = exists and not dialect.logs_existing_accounts
-        self._statements = [
-            *([f"DROP USER IF EXISTS {self._name}"] if is_replaced else []),
-            *self._log.creation(self._account, self._name, exists=exists and not is_replaced),
-            *grants.statements(self._name, {} if is_replaced else current, wanted),
-        ]
+        statements = []
+        if exists and not self._source.dialect.logs_existing_accounts:
+            # If the CREATE USER were not logged, a GRANT would give a replica the account without a password.
+            statements.append(f"DROP USER IF EXISTS {self._name}")
+            exists = False
+            current = {}
+        statements += self._log.creation(self._account, self._name, exists=exists)
+        statements += grants.statements(self._name, current, wanted)
+        self._statements = statements
         return plan.gaps
+
+    def _without_unavailable_reload(self, planned: grants.Privileges, current: grants.Privileges) -> grants.Privileges:
+        """Return the planned privileges, without RELOAD if the account lacks it and the DBA cannot grant it."""
+        session = self._session
+        wanted = dict(planned)
+        if not self._may_grant(grants.RELOAD, ANY_TABLE) and grants.RELOAD not in current.get(ANY_TABLE, ()):
+            session.observer.note(
+                f"{session.login.user} cannot grant RELOAD, so a snapshot must lock its tables one by one."
+            )
+            wanted[ANY_TABLE] -= {grants.RELOAD}
+        return {scope: names for scope, names in wanted.items() if names}
 
     @contextlib.contextmanager
     def _reachable(self) -> Iterator[dict[Address, Queries]]:
+        """Yield a connection to each candidate whose accounts can be read. The others are only named in a note."""
         with contextlib.ExitStack() as stack:
             reached: dict[Address, Queries] = {}
             for address in self._candidates:
                 try:
                     connection = stack.enter_context(contextlib.closing(self._session.login.connect(address)))
                     connection.query("SET SESSION sql_mode = ''")
-                    self._hosts(connection)
+                    self._hosts(connection)  # this fails if the DBA may not read its accounts
                     reached[address] = connection
                 except ServerError as error:
                     self._session.observer.note(
-                        f"The accounts of {address} were not checked ({error}). It gets this one when it catches up."
+                        Message(
+                            f"The accounts of {address} were not checked (",
+                            error,
+                            "). It gets this one when it catches up.",
+                        )
                     )
             yield reached
 
     def _refuse_namesakes(self, candidates: dict[Address, Queries]) -> None:
+        """Refuse to create the account if a candidate already has one of that name."""
         user = self._account.user
         for address, server in candidates.items():
             if self._account.is_new and self._hosts(server):
@@ -137,6 +150,7 @@ class SourceAccount:
                 )
 
     def _held(self, server: Queries) -> grants.Privileges:
+        """Return the account's present privileges on a server, as far as a plan decides them."""
         return grants.held(read_grants(server, self._name), server.dialect) if "%" in self._hosts(server) else {}
 
     def _plan_grants(self, tables: TableFilter | None, candidates: Sequence[Queries]) -> grants.GrantPlan:
@@ -150,6 +164,7 @@ class SourceAccount:
         return grants.plan_filtered(tables, catalog, session.dialect)
 
     def _read_catalog(self, tables: TableFilter, candidates: Sequence[Queries] = ()) -> grants.Catalog:
+        """Read the source's tables and views in the databases that the filter touches."""
         session = self._session
         allowed = AllowedTables(tables, ignore_case=self._ignore_case)
         databases = list_databases(session)
@@ -171,6 +186,7 @@ class SourceAccount:
         )
 
     def _may_grant(self, privilege: str, scope: TableName) -> bool:
+        """Return whether the DBA's account has a privilege for this scope, and so could pass it on."""
         own = self._session.grants
         if scope.database is None:  # a provider's partial revokes pass on to the account
             return not own.global_privileges.isdisjoint((privilege, ALL))
@@ -184,6 +200,7 @@ class SourceAccount:
             raise privilege_refusal(session.grants, session.login.user, session.address, session.job, missing)
 
     def _check_may_change(self) -> None:
+        """Refuse a change that cannot go through the binlog, unless it may stay on a source without candidates."""
         if not (obstacle := self._log.obstacle):
             return
         problem = f"{self._source.address} {obstacle}, so the account {self._account.user}"
@@ -216,17 +233,21 @@ class SourceAccount:
             with self._logged_in() as connection:
                 return "" if tables is None else self._read_leak(connection, tables, indirect)
         except ReadsBinlogError as error:
-            return str(error).removesuffix(", and reconnect")
+            return str(replace(error.problem, advice=error.remedy))  # the DBA has no session to reconnect
         except (Refused, QueryError, Disconnected) as error:
             is_init_connect = error.code == ER.NEW_ABORTING_CONNECTION
             remedy = "Grant it what the server's init_connect needs" if is_init_connect else "Correct that"
             raise OperationError(
-                f"the account {self._account.user} cannot be used on {self._source.address} ({error}). {remedy}, and "
-                "run the same command again",
+                Message(f"the account {self._account.user} cannot be used on {self._source.address} (", error, ")"),
                 Reason.LOGIN,
+                advice=f"{remedy}, and run the same command again",
             ) from error
 
     def _read_leak(self, connection: ServerConnection, tables: TableFilter, indirect: Sequence[TableName]) -> str:
+        """Return how the account of this connection can read a hidden table under any of its roles, or ''.
+
+        `indirect` are the views and MERGE tables that may read hidden tables. Raises ReadsBinlogError.
+        """
         check_account(connection)
         allowed = AllowedTables(tables, ignore_case=self._ignore_case)
         for reading in grants_with_each_role(connection):
@@ -250,6 +271,7 @@ def _readable_hidden_table(server: Queries, allowed: AllowedTables) -> str:
 
 
 def _first_readable(server: Queries, names: Iterable[TableName]) -> str:
+    """Return the first table that the server does not deny, or ''. Any other error counts as readable."""
     for name in names:
         try:
             server.query(f"SELECT 1 FROM {quote_table(name)} LIMIT 0")
