@@ -94,6 +94,7 @@ def _check_host(files: ClusterFiles, host: str, warn: Callable[[str], object]) -
     with tempfile.TemporaryDirectory() as copy:
 
         def restore_paths(text: str) -> str:
+            """Name the user's files in place of their copies, which the node's loaders put into their messages."""
             return re.sub(rf"{re.escape(copy)}/([\w./-]*)", lambda name: str(files.file_of(host, Path(name[1]))), text)
 
         for name, content in (files.contents(host) | {CONFIGURATION: configuration}).items():
@@ -129,6 +130,7 @@ def _check_tokens(admin_file: Path, read_file: Path | None) -> None:
 
 
 def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> None:
+    """Load the users, and add them and their problems to `findings`. `reserved` are Kingbus's own accounts."""
     logged = BufferingHandler(capacity=2**31)  # the loader logs listed users whose password file is missing
     logged.setLevel(logging.WARNING)
     users.logger.addHandler(logged)
@@ -162,6 +164,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
 
 
 def _check_source(source: SourceSettings, findings: Findings) -> None:
+    """Read the names and passwords of the nodes' two accounts, and the servers' public keys."""
     failover = source.failover
     for prefix, user_file, password_file in (
         ("source.", source.user_file, source.password_file),
@@ -179,6 +182,7 @@ def _check_source(source: SourceSettings, findings: Findings) -> None:
 
 
 def _check_tls(config: Config, findings: Findings) -> None:
+    """Load each certificate with its key, and each CA. Warn of certificates that have expired."""
     raft = config.raft.tls
     if raft.ca is not None and raft.cert is not None and raft.key is not None:
         with findings.checking(PeerTlsError):

@@ -146,16 +146,20 @@ class ClusterFiles:
         self.hosts = known_hosts(directory)
         self.changes: dict[Path, bytes] = {}
         self.deleted: set[Path] = set()
-        self._merge = merge = self._read_merge()
-        self._documents: dict[Path, Document] = {}
+        merge = self._read_merge()  # None if there are no hosts
+        self._merge = merge
+        self._documents: dict[Path, Document] = {}  # the shared configuration and each host's, by their directory
         if merge is not None:
-            self._documents[directory] = layout.nest(shared := merge.settings.shared)
-            self._documents |= {directory / host: layout.nest(merge.settings.of(host, shared)) for host in self.hosts}
+            shared = merge.settings.shared
+            self._documents[directory] = layout.nest(shared)
+            for host in self.hosts:
+                self._documents[directory / host] = layout.nest(merge.settings.of(host, shared))
         elif (directory / CONFIGURATION).exists():
             self._documents[directory] = read_configuration(directory)[0]
         self._stored = copy.deepcopy(self._documents)
         self.home = directory
         """The directory whose files stand for those of all nodes."""
+        # The shared files stand for no node while they lack the hosts' edits, or if every host overrides some of them.
         if merge is not None and (merge.settings.taken or merge.files.taken or all(map(self.overrides, self.hosts))):
             self.home = directory / min(self.hosts, key=lambda host: len(self.overrides(host)))
 
@@ -176,6 +180,7 @@ class ClusterFiles:
         return parse(self._documents[self.home], self.home.absolute(), {}, where=str(self.home / CONFIGURATION))
 
     def create(self, document: Document) -> None:
+        """Give a directory its first configuration."""
         self._documents[self.home] = document
         self.changes[self.home / CONFIGURATION] = to_yaml(document)
 
@@ -217,6 +222,7 @@ class ClusterFiles:
         return str(self.shown(path))
 
     def place(self, path: Path) -> Place:
+        """Return where a user finds the password in this file."""
         return Place(self.describe(path))
 
     def owns(self, path: Path) -> bool:
@@ -255,7 +261,9 @@ class ClusterFiles:
         name = self._relative(path)
         homes = [self.directory / host for host in ("", *self.hosts)]
         for file in dict.fromkeys(self._locate(home, name) for home in homes):
-            if (new := edit(old := self._content(file))) == old:
+            old = self._content(file)
+            new = edit(old)
+            if new == old:
                 continue
             self.changes.pop(file, None)
             self.deleted.discard(file)
@@ -284,7 +292,8 @@ class ClusterFiles:
                 raise ConfigError(str(self.shown(path)), [str(error)]) from error
             if isinstance(before, list):  # an edit of one item would leave its repeats
                 before = [item for number, item in enumerate(before) if item not in before[:number]]
-            edit(after := copy.deepcopy(before))
+            after = copy.deepcopy(before)
+            edit(after)
             return old if after == before else edited_yaml(old or b"", after)
 
         self.change(path, edit_text)
@@ -295,13 +304,19 @@ class ClusterFiles:
         def append(content: bytes | None) -> bytes | None:
             old = decode_text(content or b"").encode(errors="surrogateescape")
             new = [key.strip() for key in dict.fromkeys(keys) if parse_keys(key.encode())[0] not in parse_keys(old)]
-            return b"".join(part + b"\n" for part in (old.strip(), *map(str.encode, new)) if part) if new else content
+            if not new:
+                return content
+            parts = [old.strip(), *(key.encode() for key in new)]
+            return b"".join(part + b"\n" for part in parts if part)
 
         self.change(path, append)
 
     def _relative(self, path: Path) -> Path:
+        """Return a file's name within a host's directory, the shared one or `layout.INSTALLED`, or else its path."""
         top = self.directory.absolute()
-        homes = (*(top / host for host in self.hosts), top, *([layout.INSTALLED] if self.hosts else []))
+        homes = [*(top / host for host in self.hosts), top]
+        if self.hosts:
+            homes.append(layout.INSTALLED)
         return next((path.relative_to(home) for home in homes if path.is_relative_to(home)), path)
 
     def _locate(self, home: Path, name: Path | str) -> Path:
@@ -312,10 +327,13 @@ class ClusterFiles:
     def _on_disk(self, home: Path, name: Path) -> Path:
         """Like `_locate`, but return a host's copy while the shared file lacks its edit."""
         file = self._locate(home, name)
-        holder = self._merge and file == self.directory / name and self._merge.files.taken.get(str(name))
+        if self._merge is None or file != self.directory / name:
+            return file
+        holder = self._merge.files.taken.get(str(name))
         return self.directory / holder / name if holder else file
 
     def _content(self, file: Path) -> bytes | None:
+        """Return what a file will hold after the changes and the merge, or None if it will not exist."""
         if file in self.changes or file in self.deleted:
             return self.changes.get(file)
         if self._merge is not None and file.is_relative_to(self.directory):
@@ -392,17 +410,23 @@ class ClusterFiles:
             stored = self._stored.get(home, {}).get("source") or {}
             if source := document.get("source"):
                 source.pop("failover", None)
-                source |= {name: value for name, value in stored.items() if name == "failover"}
-        files = {path: content for path, content in self.changes.items() if path.name != CONFIGURATION}
-        self._write(
-            {path: content for path, content in files.items() if path.parent.name != MANIFESTS} | self._texts(held)
-        )
+                if "failover" in stored:
+                    source["failover"] = stored["failover"]
+        other_files = {
+            path: content
+            for path, content in self.changes.items()
+            if path.name != CONFIGURATION and path.parent.name != MANIFESTS
+        }
+        self._write(other_files | self._texts(held))
 
     def _write(self, changes: Mapping[Path, bytes], deleted: Collection[Path] = ()) -> None:
+        """Store the merged edits, then the changes, and then copy those to the hosts' directories."""
         create_private_directory(self.directory)
-        _refuse_conflicts(merge := self._read_merge())
+        merge = self._read_merge()
+        _refuse_conflicts(merge)
         self._store(merge)  # first, so that the changes cannot be taken for the other half of a conflict
         lists = (CONFIGURATION, self.config.serve.users_file.name, USERS) if self.exists else (CONFIGURATION,)
+        # A node may read at any moment, so passwords and keys come first, then the users, and the configuration last.
         for path in sorted(changes, key=lambda path: (path.name in lists, path.name == CONFIGURATION)):
             write_private(path, changes[path])
         for path in deleted:
@@ -411,6 +435,7 @@ class ClusterFiles:
             self._store(self._read_merge())
 
     def _store(self, merge: Merge | None) -> None:
+        """Write the result of a merge. A shared file that would lose something is first copied aside, with a note."""
         if merge is None:
             return
         for path, kept in merge.replaced():

@@ -17,7 +17,9 @@ from typing import Final
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.layout import RECORD
+from kingbus_node.util.problems import Message
 from kingbus_node.util.reloading import stamp
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
@@ -26,7 +28,7 @@ _LOCK_WAIT: Final = 10.0  # nodes that start together merge in turn
 _INTERVAL: Final = 2.0
 
 
-def missing_edits(path: Path) -> str | None:
+def missing_edits(path: Path) -> Message | None:
     """Return a warning if the configuration `path` is a host's copy that lacks edits of the shared files."""
     if (top := _cluster_directory(path)) is None:
         return None
@@ -35,9 +37,9 @@ def missing_edits(path: Path) -> str | None:
     home = path.absolute().parent
     try:
         if ClusterFiles(top).outdated(home.name):
-            return f"{home} lacks edits of the files in {top}. It gets them with `kingbus config apply`"
+            return Message(f"{home} lacks edits of the files in {top}. It gets them with ", suggest("config apply"))
     except (ConfigError, OSError) as error:
-        return f"cannot tell whether {home} has the edits of the files in {top}: {error}"
+        return Message(f"cannot tell whether {home} has the edits of the files in {top}: ", error)
     return None
 
 
@@ -59,6 +61,7 @@ def _cluster_directory(path: Path) -> Path | None:
 
 
 def _merge(path: Path, top: Path, note: Callable[[str], object]) -> None:
+    """Write the edits of the cluster's directory `top` to the hosts' copies. Wait a little while it is locked."""
     from kingbus_node.jobs.cluster_files.files import ClusterFiles, locked
 
     for _ in polling(_LOCK_WAIT, 0.1):
@@ -66,7 +69,8 @@ def _merge(path: Path, top: Path, note: Callable[[str], object]) -> None:
             return
         try:
             with locked(top):
-                (files := ClusterFiles(top)).write()
+                files = ClusterFiles(top)
+                files.write()
         except OperationError as error:
             if error.reason is Reason.BUSY:
                 continue
@@ -77,7 +81,10 @@ def _merge(path: Path, top: Path, note: Callable[[str], object]) -> None:
 
 
 def _watch(path: Path, top: Path) -> None:
-    """Only warn: a merge at any moment could take the lock from a command, or copy half of an edit."""
+    """Log a warning whenever the cluster's directory `top` has changed, and the host's copy lacks those edits.
+
+    It only warns: a merge at any moment could take the lock from a command, or copy half of an edit.
+    """
     checked = None
     while True:
         time.sleep(_INTERVAL)

@@ -56,30 +56,14 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
     name. Raises ConfigError and OSError.
     """
     path = files.directory / MANIFESTS / _CLUSTER
-    config = files.config
+    settings = files.config.source
     old = read_document(path) if path.exists() else None
     try:
         cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
         if not isinstance(cluster, dict) or name not in (None, cluster["metadata"]["name"]):
             raise TypeError
-        spec = cluster["spec"]
-        keys = config.source.public_key_file and files.read(config.source.public_key_file)
-        secrets = [
-            _secret(spec["source"]["credentialsSecretRef"], _login(reader) | ({"publicKey": keys} if keys else {}))
-        ]
-        if listed := spec["source"].get("publicKeys"):  # they replace the Secret's
-            listed += _new_keys(keys or b"", "\n".join(listed).encode())
-        ca = config.source.tls.ca and files.read(config.source.tls.ca)
-        reference = _ca_reference(cluster["metadata"]["name"])
-        if ca and spec["source"].get("tls", {}).get("secretRef") == reference:  # any other Secret is the user's
-            secrets.append(_secret(reference, {"ca.crt": ca}))
-        if admin is not None:
-            _add_failover(cluster, config.source)
-            secrets.append(_secret(spec["source"]["failover"]["adminSecretRef"], _login(admin)))
-        access, password = spec.get("access", {}), files.read(Path(REPLICAS_PASSWORD))
-        if password is not None and any(user["name"] == REPLICAS_USER for user in access.get("users", ())):
-            secrets.append(_secret(access["usersSecretRef"], {REPLICAS_USER: decode_password(password)}))
-    except (KeyError, TypeError, AttributeError, ValueError) as error:
+        secrets = _update_cluster(cluster, files, settings, reader, admin)
+    except (KeyError, TypeError, AttributeError, ValueError) as error:  # a person may have edited the file
         wanted = f"the BinlogCluster {name}" if name else "a BinlogCluster"
         raise ConfigError(
             str(path), [f"expected {wanted}. Correct the file, or choose another directory with --to"]
@@ -92,8 +76,44 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
         files.changes[path] = text
 
 
+def _update_cluster(
+    cluster: Document, files: ClusterFiles, settings: SourceSettings, reader: NodeAccount, admin: NodeAccount | None
+) -> list[Document]:
+    """Add new public keys to a BinlogCluster, and failover if there is an `admin`. Return the Secrets that it needs."""
+    source = cluster["spec"]["source"]
+    keys = _read_optional(files, settings.public_key_file)
+    credentials = _login(reader)
+    if keys:
+        credentials["publicKey"] = keys
+    secrets = [_secret(source["credentialsSecretRef"], credentials)]
+    if listed := source.get("publicKeys"):  # they replace the Secret's
+        listed += _new_keys(keys, "\n".join(listed).encode())
+    ca = _read_optional(files, settings.tls.ca)
+    reference = _ca_reference(cluster["metadata"]["name"])
+    if ca and source.get("tls", {}).get("secretRef") == reference:  # any other Secret is the user's
+        secrets.append(_secret(reference, {"ca.crt": ca}))
+    if admin is not None:
+        _add_failover(cluster, settings)
+        secrets.append(_secret(source["failover"]["adminSecretRef"], _login(admin)))
+    access = cluster["spec"].get("access", {})
+    password = files.read(Path(REPLICAS_PASSWORD))
+    if password is not None and any(user["name"] == REPLICAS_USER for user in access.get("users", ())):
+        secrets.append(_secret(access["usersSecretRef"], {REPLICAS_USER: decode_password(password)}))
+    return secrets
+
+
+def _read_optional(files: ClusterFiles, path: Path | None) -> bytes:
+    """Return the content of a file that a setting may name; nothing if it names none, or the file is missing."""
+    if path is None:
+        return b""
+    return files.read(path) or b""
+
+
 def _with_revised(secrets: Iterable[Document], directory: Path) -> Iterable[Document]:
-    """Keep what commands have put into a directory's Secrets, such as users. A change raises their revision."""
+    """Return the `secrets` together with what commands have put into the directory's Secrets, such as users.
+
+    Such a Secret has a revision, which is raised if its values change.
+    """
     try:
         revised = {name: one for name, one in _read_secrets(directory).items() if revision_of(one)}
     except ConfigError:
@@ -136,6 +156,7 @@ def _ca_reference(name: str) -> Document:
 
 
 def _add_failover(cluster: Document, settings: SourceSettings) -> None:
+    """Turn failover on in a BinlogCluster, and add the servers of `settings` that it does not list yet."""
     source = cluster["spec"]["source"]
     if source.get("semiSync") is False:
         del source["semiSync"]
@@ -164,10 +185,12 @@ def _set_optional(section: Document, key: str, value: Sequence[object]) -> None:
 
 
 def _set_modes(failover: Document, settings: SourceSettings) -> None:
+    """Copy the failover mode and ``rejoin`` into ``spec.source.failover``. Turning failover off keeps the Service."""
     was_on = failover.get("mode", "Off") != "Off"
     failover["mode"] = settings.failover.mode.capitalize()
     if failover["mode"] == "Off":
-        failover |= {"keepService": True} if was_on else {}  # applications may write through it
+        if was_on:
+            failover["keepService"] = True  # applications may write through it
         return
     failover.pop("keepService", None)
     if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
@@ -197,73 +220,137 @@ def files_of(
 
     `server_ids`: those that the source and the replicas see. Raises ConfigError if a Secret lacks a key.
     """
-    spec = cluster["spec"]
-    users = users_secret(cluster)
-    source = spec["source"]
-    passwords = read_secret(users)
-    files = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}
-    keys = dict[str, SecretKey]()
+    reading_id, serving_id = server_ids
+    reader = _SpecReader(cluster, read_secret)
+    source = reader.source_section(reading_id)
+    reader.add_users()
+    serve = {"server_id": serving_id, "users_file": USERS_DIRECTORY}
+    configuration = to_yaml({"serve": serve, "source": source, "admin": {"token_file": TOKEN}})
+    return reader.files | {CONFIGURATION: configuration}, reader.keys
 
-    def file(name: str, reference: Document, key: str) -> str:
-        if not (value := read_secret(reference["name"]).get(key)):
-            raise ConfigError(f"Secret {reference['name']}", [f"expected the key {key}. Add it"])
-        files[name] = value
-        return name
 
-    def writable(name: str, place: SecretKey) -> str:
-        """Give each key one file, so that accounts with the same password change together."""
-        if place.secret == users:
-            return f"{USERS_DIRECTORY}/{place.key}"
-        if same := next((other for other, key in keys.items() if key == place), None):
-            return same
-        values = read_secret(place.secret)
-        for path, key in zip(*((one, *companions(one)) for one in (Path(name), Path(place.key))), strict=True):
-            keys[str(path)] = SecretKey(place.secret, str(key))
-            files.update({str(path): values[str(key)]} if str(key) in values else {})
-        return name
+class _SpecReader:
+    """Collects the files that stand for the values in a BinlogCluster's Secrets. Methods raise ConfigError.
 
-    def account(reference: Document, user: str, password: str, *, is_used: bool = True) -> tuple[str, str]:
+    :ivar files: the content of each file so far, by name
+    :ivar keys: for each file outside `USERS_DIRECTORY` that a job may write, its place in a Secret
+    """
+
+    def __init__(self, cluster: Document, read_secret: ReadSecret) -> None:
+        self._cluster = cluster
+        self._read_secret = read_secret
+        self._users_secret = users_secret(cluster)
+        self._source = cluster["spec"]["source"]
+        self._passwords = read_secret(self._users_secret)
+        self.files = {f"{USERS_DIRECTORY}/{key}": value for key, value in self._passwords.items()}
+        self.keys: dict[str, SecretKey] = {}
+
+    def source_section(self, server_id: object) -> Document:
+        """Return the configuration's section ``source``, and add the files that it names."""
+        source = self._source
+        user, password = self._add_account(source["credentialsSecretRef"], "source.user", SOURCE_PASSWORD)
+        settings: Document = {
+            "user_file": user,
+            "password_file": password,
+            "server_id": server_id,
+            "get_public_key": source.get("getPublicKey", False),
+            "semi_sync": source.get("semiSync", True),
+        }
+        _set_servers(settings, source)
+        self._add_admin_account(settings["failover"])
+        if trusted := _trusted_keys(source, self._read_secret):
+            self.files[PUBLIC_KEYS] = trusted
+            settings["public_key_file"] = PUBLIC_KEYS
+        settings["tls"] = self._tls_section()
+        return settings
+
+    def add_users(self) -> None:
+        """Add the list of the spec's users, and the passwords of their accounts on the source."""
+
+        def query_file(place: SecretKey) -> str:
+            return os.path.relpath(self._add_writable(f"query-as.{len(self.keys)}", place), USERS_DIRECTORY)
+
+        users = self._cluster["spec"].get("access", {}).get("users", ())
+        entries = [entry_of(user, self._passwords, query_file) for user in users]
+        # The Secret's own list overrides the spec's.
+        self.files.setdefault(f"{USERS_DIRECTORY}/{USERS}", to_yaml(entries))
+
+    def _add_admin_account(self, failover: Document) -> None:
+        """Add the files of the account that manages servers. Name them in the section `failover` if the pods do."""
+        spec = self._source["failover"]
+        reference = spec.get("adminSecretRef")
+        if spec["mode"] == "Off" and not (reference and spec.get("keepService")):
+            if failover["rejoin"] == "manual":  # the CRD's default must not replace that of `candidates add`
+                del failover["rejoin"]
+            # Turning failover on names these files, and may have begun to.
+            reference = reference or _admin_reference(self._cluster["metadata"]["name"])
+            self._add_account(reference, *_ADMIN_FILES.values(), is_used=False)
+        elif reference:
+            user, password = self._add_account(reference, *_ADMIN_FILES.values())
+            failover["admin_user_file"] = user
+            failover["admin_password_file"] = password
+
+    def _tls_section(self) -> Document:
+        """Return the section ``source.tls``, and add its CA and its client certificate."""
+        mode = self._source.get("tls", {}).get("mode", "Preferred")
+        reference = self._source.get("tls", {}).get("secretRef")
+        verifying_modes = {in_spec: in_file for in_file, in_spec in _TLS_MODES.items()}
+        tls: Document = {"mode": verifying_modes.get(mode, mode.lower())}
+        if mode in verifying_modes:
+            tls["ca"] = self._add_required(SOURCE_CA, reference, reference.get("caKey", "ca.crt"))
+        # With caKey, the Secret may hold a server's certificate and private key, which the pods do not get.
+        if (
+            reference
+            and "caKey" not in reference
+            and self._read_secret(reference["name"]).keys() >= {"tls.crt", "tls.key"}
+        ):
+            tls["cert"] = self._add_required("tls.crt", reference, "tls.crt")
+            tls["key"] = self._add_required("tls.key", reference, "tls.key")
+        return tls
+
+    def _add_account(self, reference: Document, user: str, password: str, *, is_used: bool = True) -> tuple[str, str]:
+        """Add an account's two files, as `user` and `password` unless their keys have files, and return their names.
+
+        If the account `is_used`, its Secret must have both values.
+        """
         user_key = reference.get("usernameKey", "username")
         password_key = reference.get("passwordKey", "password")
         if "username" in reference:
-            files[user] = reference["username"].encode()
+            self.files[user] = reference["username"].encode()
         else:
-            user = writable(user, SecretKey(reference["name"], user_key))
-        password = writable(password, SecretKey(reference["name"], password_key))
-        for name, key in ((user, user_key), (password, password_key)) if is_used else ():
-            if not files.get(name):
-                file(name, reference, key)
+            user = self._add_writable(user, SecretKey(reference["name"], user_key))
+        password = self._add_writable(password, SecretKey(reference["name"], password_key))
+        if is_used:
+            for name, key in ((user, user_key), (password, password_key)):
+                if not self.files.get(name):
+                    self._add_required(name, reference, key)
         return user, password
 
-    user, password = account(source["credentialsSecretRef"], "source.user", SOURCE_PASSWORD)
-    settings: Document = {"user_file": user, "password_file": password, "server_id": server_ids[0]}
-    settings |= {"get_public_key": source.get("getPublicKey", False), "semi_sync": source.get("semiSync", True)}
-    _set_servers(settings, source)
-    reference = source["failover"].get("adminSecretRef")
-    if source["failover"]["mode"] == "Off" and not (reference and source["failover"].get("keepService")):
-        if settings["failover"]["rejoin"] == "manual":  # the CRD's default must not replace that of `candidates add`
-            del settings["failover"]["rejoin"]
-        # Turning failover on names these files, and may have begun to.
-        account(reference or _admin_reference(cluster["metadata"]["name"]), *_ADMIN_FILES.values(), is_used=False)
-    elif reference:
-        settings["failover"] |= zip(_ADMIN_FILES, account(reference, *_ADMIN_FILES.values()), strict=True)
-    if trusted := _trusted_keys(source, read_secret):
-        files[PUBLIC_KEYS], settings["public_key_file"] = trusted, PUBLIC_KEYS
-    mode = source.get("tls", {}).get("mode", "Preferred")
-    reference = source.get("tls", {}).get("secretRef")
-    tls = settings["tls"] = {"mode": {name: key for key, name in _TLS_MODES.items()}.get(mode, mode.lower())}
-    if mode in _TLS_MODES.values():
-        tls["ca"] = file(SOURCE_CA, reference, reference.get("caKey", "ca.crt"))
-    if reference and "caKey" not in reference and read_secret(reference["name"]).keys() >= {"tls.crt", "tls.key"}:
-        tls |= {"cert": file("tls.crt", reference, "tls.crt"), "key": file("tls.key", reference, "tls.key")}
+    def _add_required(self, name: str, reference: Document, key: str) -> str:
+        """Add a file with the value of a key that the Secret must have, and return its name."""
+        if not (value := self._read_secret(reference["name"]).get(key)):
+            raise ConfigError(f"Secret {reference['name']}", [f"expected the key {key}. Add it"])
+        self.files[name] = value
+        return name
 
-    def query_file(place: SecretKey) -> str:
-        return os.path.relpath(writable(f"query-as.{len(keys)}", place), USERS_DIRECTORY)
+    def _add_writable(self, name: str, place: SecretKey) -> str:
+        """Return the file of a Secret's key. If it has none yet, add it as `name`, with the files of its rotation.
 
-    entries = [entry_of(one, passwords, query_file) for one in spec.get("access", {}).get("users", ())]
-    files.setdefault(f"{USERS_DIRECTORY}/{USERS}", to_yaml(entries))  # the Secret's own list overrides the spec's
-    serve = {"server_id": server_ids[1], "users_file": USERS_DIRECTORY}
-    return files | {CONFIGURATION: to_yaml({"serve": serve, "source": settings, "admin": {"token_file": TOKEN}})}, keys
+        Each key gets only one file, so that accounts with the same password change together.
+        """
+        if place.secret == self._users_secret:
+            return f"{USERS_DIRECTORY}/{place.key}"
+        for other, other_place in self.keys.items():
+            if other_place == place:
+                return other
+        values = self._read_secret(place.secret)
+        files = [name, *map(str, companions(Path(name)))]
+        keys = [place.key, *map(str, companions(Path(place.key)))]
+        for file, key in zip(files, keys, strict=True):
+            self.keys[file] = SecretKey(place.secret, key)
+            if key in values:
+                self.files[file] = values[key]
+        return name
 
 
 def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecret) -> Document:
@@ -276,13 +363,14 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     endpoints = _endpoints(settings.endpoints)
     candidates = _endpoints(settings.failover.candidates)
     if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
-        changed["endpoints"], failover["candidates"] = endpoints, candidates
+        changed["endpoints"] = endpoints
+        failover["candidates"] = candidates
     _set_optional(failover, "readReplicas", _endpoints(settings.failover.read_replicas))
     if settings.semi_sync != source.get("semiSync", True):
         changed["semiSync"] = settings.semi_sync
     if settings.failover.mode != "off" and source["failover"]["mode"] == "Off" and settings.failover.admin_user_file:
         failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
-    keys = (settings.public_key_file and files.read(settings.public_key_file)) or b""
+    keys = _read_optional(files, settings.public_key_file)
     if _new_keys(keys, _trusted_keys(source, read_secret)):
         listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
         changed["publicKeys"] = listed + _new_keys(keys, "\n".join(listed).encode())
@@ -299,7 +387,9 @@ def describes(local: ClusterFiles, name: str, running: ClusterFiles) -> bool:
     """
     if not local.exists or not has_manifests(local.directory):
         return False
-    own, file = (one.config.source.password_file or Path("none") for one in (local, running))
+    own = local.config.source.password_file or Path("none")
+    file = running.config.source.password_file or Path("none")
+    # During a rotation, the directory may still have the old password.
     passwords = {decode_password(running.read(one) or b"") for one in (file, companions(file).old)} - {b""}
     match read_document(local.directory / MANIFESTS / _CLUSTER):
         case {"metadata": {"name": found}, "spec": {"source": {}}}:
@@ -310,7 +400,10 @@ def describes(local: ClusterFiles, name: str, running: ClusterFiles) -> bool:
 def copy_changes(
     cluster: Document, secrets: Mapping[str, Document], running: ClusterFiles, local: ClusterFiles
 ) -> None:
-    """Change a directory that `describes` the cluster, wherever a command has changed that."""
+    """Copy what commands have changed in the cluster to the directory `local`, which `describes` it.
+
+    Those are the parts of the spec whose revision is higher than in the manifest, and the `secrets` with a revision.
+    """
     source = cluster["spec"]["source"]
     access = cluster["spec"].get("access", {})
 
@@ -335,6 +428,7 @@ def copy_changes(
 
 
 def _copy_source(source: Document, own: Document, running: ClusterFiles, local: ClusterFiles) -> None:
+    """Copy the servers, modes and keys of the cluster's ``spec.source`` to the manifest's `own`, and to its files."""
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
     failover = own.setdefault("failover", {})
     copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter")
@@ -397,11 +491,13 @@ def _set_servers(settings: Document, source: Document) -> None:
 
 
 def _trusted_keys(source: Document, read_secret: ReadSecret) -> bytes:
+    """Return the servers' public keys as PEM: those in ``spec.source``, or else those in the credentials' Secret."""
     listed = "\n".join(source.get("publicKeys", ())).encode()
     return listed or read_secret(source["credentialsSecretRef"]["name"]).get("publicKey", b"")
 
 
 def _new_keys(keys: bytes, known: bytes) -> list[str]:
+    """Return the PEM blocks in `keys` whose key is not among the `known` ones."""
     old = parse_keys(known)
     return [pem.decode() for pem in _PEM_KEY.findall(keys) if any(key not in old for key in parse_keys(pem))]
 

@@ -6,7 +6,6 @@ certificates, a whole configuration, and a copy of each shared file. `merge` kee
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -46,6 +45,7 @@ Settings = dict[str, object]
 
 
 def flatten(document: Mapping[str, object], prefix: str = "") -> Settings:
+    """Return a configuration's values by dotted key, such as ``source.tls.mode``."""
     settings: Settings = {}
     for key, value in document.items():
         settings |= flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
@@ -86,15 +86,26 @@ def named_files(
     """
     paths = [value for keys, value in leaves(config) if isinstance(value, Path) and keys != ("node", "data_dir")]
     users = config.serve.users_file
-    places = [home / name for home in homes for name in inside([users])]
-    found = (*(path for place in places for path in place.glob("*")), *new)
-    if listed := [users / path.name for path in found if path.parent in places and path.suffix != ".tmp"]:
-        paths = [*paths, *listed]
+    if in_directory := _files_in_directory(users, homes, new):
+        paths += in_directory
         users = users / "users.yaml"
-    paths += [users.parent / file for name in inside([users]) for file in _password_files(read(name) or b"")]
-    paths += [companion for path in paths if path.name for companion in companions(path)]
-    backups = () if read(BACKUP_LOGIN) is None else (BACKUP_LOGIN, *BACKUP_UNITS)
-    return {name for name in (*inside(paths), UNIT, *backups) if read(name) is not None}
+    for name in inside([users]):
+        paths += [users.parent / file for file in _password_files(read(name) or b"")]
+    paths += [companion for path in paths if path.name for companion in companions(path)]  # those of a rotation
+    names = {*inside(paths), UNIT}
+    if read(BACKUP_LOGIN) is not None:
+        names |= {BACKUP_LOGIN, *BACKUP_UNITS}
+    return {name for name in names if read(name) is not None}
+
+
+def _files_in_directory(directory: Path, homes: Iterable[Path], new: Iterable[Path]) -> list[Path]:
+    """Return the paths that a `directory` under `INSTALLED` gets from its copies in `homes`, and from the `new` files.
+
+    Return none if it is no directory.
+    """
+    copies = [home / name for home in homes for name in inside([directory])]
+    existing = [path for copy in copies for path in copy.glob("*")]
+    return [directory / path.name for path in (*existing, *new) if path.parent in copies and path.suffix != ".tmp"]
 
 
 def inside(paths: Iterable[Path]) -> set[str]:
@@ -105,12 +116,18 @@ def inside(paths: Iterable[Path]) -> set[str]:
 
 def _password_files(content: bytes) -> Iterator[str]:
     """Yield the files that a list of users names. An invalid list names none: the check before its use refuses it."""
-    with contextlib.suppress(YamlError):
+    try:
         users = parse_yaml(decode_text(content)).value
-        for user in users if isinstance(users, list) else ():
-            for account in (user, user.get("query_as")) if isinstance(user, dict) else ():
-                if isinstance(account, dict) and isinstance(file := account.get("password_file"), str):
-                    yield file
+    except YamlError:
+        return
+    if not isinstance(users, list):
+        return
+    for user in users:
+        if not isinstance(user, dict):
+            continue
+        for account in (user, user.get("query_as")):
+            if isinstance(account, dict) and isinstance(file := account.get("password_file"), str):
+                yield file
 
 
 def list_files(home: Path, skipped: Collection[str]) -> set[str]:

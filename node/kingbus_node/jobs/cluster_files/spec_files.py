@@ -23,7 +23,9 @@ from kingbus_node.util.yaml_text import parse_yaml
 
 
 class SpecFiles(ClusterFiles):
-    """`write` also stores the passwords in the Secrets. The spec waits for `SpecRollout.apply`. Call `close` once.
+    """Presents a BinlogCluster and its Secrets as a cluster's files. Call `close` once.
+
+    `write` also stores the passwords in the Secrets. The spec waits for `SpecRollout.apply`.
 
     `directory` is empty, and gets only links to this process's memory: the nodes' code reads files by name, and a kill
     must leave no password behind. `before_change` is called before anything is stored. Methods also raise
@@ -42,6 +44,7 @@ class SpecFiles(ClusterFiles):
         self._secrets = secrets
         self._before_change = before_change
         self._name: Final[str] = cluster["metadata"]["name"]
+        # The files as they were before this command, and the place in a Secret of each that is no user's password.
         self._first, self._keys = kubernetes.files_of(cluster, secrets.values, server_ids)
         self._users: Final = kubernetes.users_secret(cluster)
         self._has_own_list: Final = USERS in secrets.values(self._users)  # it overrides the spec's users
@@ -60,10 +63,12 @@ class SpecFiles(ClusterFiles):
             os.close(descriptor)
 
     def _put(self, path: Path, content: bytes) -> None:
+        """Create or replace a file, as a link to memory where the system allows that."""
         if not is_linux():  # no other system has files in memory
             write_private(path, content)
             return
-        self._descriptors.append(descriptor := create_memory_file(f"kingbus-{len(self._descriptors)}"))
+        descriptor = create_memory_file(f"kingbus-{len(self._descriptors)}")
+        self._descriptors.append(descriptor)
         path.unlink(missing_ok=True)
         path.symlink_to(Path("/proc/self/fd").resolve() / str(descriptor))
         path.write_bytes(content)
@@ -78,9 +83,13 @@ class SpecFiles(ClusterFiles):
 
     def write_now(self, path: Path, content: bytes | None) -> None:
         file = self.shown(path)
-        self._write({} if content is None else {file: content}, [file] if content is None else ())
+        if content is None:
+            self._write({}, deleted=[file])
+        else:
+            self._write({file: content})
 
     def find_read_token(self) -> Path:
+        """Return the file of the read-only token, which is read from its Secret at the first call."""
         if self.read_token is None:
             self.read_token = SpecReadToken(self.cluster, self._secrets)
             for name, content in self.read_token.values.items():
@@ -94,12 +103,14 @@ class SpecFiles(ClusterFiles):
         return self._progress().get(name)
 
     def remember(self, name: str, content: bytes | None) -> None:
+        """Store a job's progress in the cluster's own Secret, which exists only while it has any. None deletes it."""
         self._before_change()
         values = {key: value for key, value in (self._progress() | {name: content}).items() if value is not None}
         if values != self._progress():
             self._secrets.store_owned(f"{self._name}-progress", values, self.cluster)
 
     def _progress(self) -> dict[str, bytes]:
+        """Return the records of unfinished jobs, by name. Refuse a Secret of that name that is not this cluster's."""
         name = f"{self._name}-progress"
         if self._secrets.get(name) and not self._secrets.belongs_to(name, self.cluster):
             raise OperationError(
@@ -115,7 +126,8 @@ class SpecFiles(ClusterFiles):
 
     def key_of(self, path: Path) -> SecretKey | None:
         """Return where a file is kept once the spec has the changes, if that is in a Secret."""
-        directory, name = os.path.split(whole := self._name_of(path))
+        whole = self._name_of(path)
+        directory, name = os.path.split(whole)
         if whole == READ_TOKEN and self.read_token is not None:
             return self.read_token.place
         if directory != USERS_DIRECTORY or (name == USERS and not self._has_own_list):
@@ -133,6 +145,7 @@ class SpecFiles(ClusterFiles):
         return Path(self._name_of(path)).parent == Path(USERS_DIRECTORY)
 
     def obstacle(self, path: Path) -> str:
+        """Return why a command must not change the Secret that has this file; '' if it may."""
         name = self._name_of(path)
         if name == READ_TOKEN and self.read_token is not None:
             return self.read_token.obstacle
@@ -143,6 +156,7 @@ class SpecFiles(ClusterFiles):
             )
         if name in self._keys:
             return self._secrets.obstacle(self._keys[name].secret)
+        # Any other file is in the users' Secret. One that the spec does not name must be the work of an earlier run.
         is_named = "usersSecretRef" in self.cluster["spec"].get("access", {})
         if not is_named and (found := self._secrets.get(self._users)) and not revision_of(found):
             return f"Secret {self._users} exists, but is not spec.access.usersSecretRef. Name it there, or another one"
@@ -151,13 +165,16 @@ class SpecFiles(ClusterFiles):
     # The changes
 
     def _entries(self, *, first: bool = False) -> dict[str, Document]:
-        """Return the items that stand for the spec's users, by name."""
+        """Return the items that stand for the spec's users, by name: with the changes, or as they were at `first`."""
+        if self._has_own_list:
+            return {}
         name = f"{USERS_DIRECTORY}/{USERS}"
-        content = None if self._has_own_list else self._first.get(name) if first else self.read(Path(name))
+        content = self._first.get(name) if first else self.read(Path(name))
         listed = parse_yaml(decode_text(content or b"")).value
         return {entry["user"]: entry for entry in listed} if isinstance(listed, list) else {}
 
     def _renames(self) -> dict[str, str]:
+        """Return, for each user's password file, the key under which the operator looks for that password."""
         before = self._entries(first=True)
         entries = self._entries().items()
         return {entry["password_file"]: password_key(entry, before.get(name)) for name, entry in entries}
@@ -182,8 +199,10 @@ class SpecFiles(ClusterFiles):
 
         old = {user["name"]: user for user in access.get("users", ())}
         users = [old[name] if before.get(name) == one else user_of(one, key_of) for name, one in after.items()]
+        if users == list(old.values()):
+            return dict(access)
         changes = {"usersSecretRef": {"name": self._users}, "users": users, "revision": access.get("revision", 0) + 1}
-        return dict(access) | ({} if users == [*old.values()] else changes)
+        return dict(access) | changes
 
     def store_secrets(self) -> None:
         """Give the Secrets what has been written.
@@ -195,7 +214,8 @@ class SpecFiles(ClusterFiles):
         if not self._has_own_list:
             keys.pop(USERS, None)
         for file, key in self._renames().items():
-            if file in keys and (has_spec or file[0] == key[0] == "."):
+            stays_dotted = file.startswith(".") and key.startswith(".")
+            if file in keys and (has_spec or stays_dotted):
                 keys[key] = keys.pop(file)
         wanted = {self._users: keys}
         for name, (secret, key) in self._keys.items():

@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import yaml
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.jobs.cluster_files.files import USERS
+from kingbus_node.jobs.cluster_files.files import USERS, Document
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.kubernetes import USERS_DIRECTORY, users_secret
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
@@ -39,17 +39,12 @@ class MountedFiles:
         self._kubectl = kubectl
         self._observer = observer
         self._cluster = files.cluster
-        source = files.config.source
         access = files.cluster["spec"].get("access", {})
-        named = {"source/password": source.password_file, "source-admin/password": source.failover.admin_password_file}
         passwords = secrets.values(users_secret(files.cluster)) if "usersSecretRef" in access else {}
+        # The content that each file must have, by its path in a pod. None is a file that must not exist.
         contents: dict[str, bytes | None] = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}
-        contents |= {name: files.read(file) for name, file in named.items() if file}
-        for user in (one for one in access.get("users", ()) if "queryAs" in one):
-            reference = user["queryAs"]["passwordSecretRef"]
-            if reference["name"] != access["usersSecretRef"]["name"]:
-                value = secrets.values(reference["name"]).get(reference.get("key", "password"))
-                contents[f"{USERS_DIRECTORY}/.query-as/{user['name']}"] = value
+        contents |= _account_passwords(files)
+        contents |= _query_passwords(access, secrets)
         self._read_token = None
         if files.read_token is not None and not files.read_token.obstacle:
             self._read_token = files.read_token
@@ -65,16 +60,20 @@ class MountedFiles:
             listed = Secrets(self._kubectl).values(f"{self._cluster['metadata']['name']}-admin").get(USERS, b"")
             wanted[_LIST] = _digest(listed)
         late = [pod for pod, is_ready in pods.items() if not self._has(pod, wanted, is_ready=is_ready)]
-        try:  # a kubelet refreshes a pod's files at once when the pod changes
-            if late:
-                self._kubectl.run("annotate", "pods", *late, "--overwrite", f"kingbus.io/refreshed={time.time():.3f}")
-        except OperationError:
-            self._observer.note_once("This can take a minute. With permission to patch pods, it takes seconds.")
         if late:
+            self._hurry(late)
             return False
         return self._read_token is None or self._read_token.is_copied(Secrets(self._kubectl))
 
+    def _hurry(self, pods: Sequence[str]) -> None:
+        """Annotate the pods, because a kubelet refreshes a pod's files at once when the pod changes."""
+        try:
+            self._kubectl.run("annotate", "pods", *pods, "--overwrite", f"kingbus.io/refreshed={time.time():.3f}")
+        except OperationError:
+            self._observer.note_once("This can take a minute. With permission to patch pods, it takes seconds.")
+
     def _has(self, pod: str, wanted: Mapping[str, str], *, is_ready: bool) -> bool:
+        """Return whether a pod has exactly the `wanted` digests, and a list that names each user's current key."""
         patterns = [] if self._read_token is None else [f"admin/*{READ_TOKEN}*"]
         try:
             output = self._kubectl.run("exec", pod, "--container=kingbus", "--", "python", "-ISc", _REPORT, *patterns)
@@ -86,6 +85,26 @@ class MountedFiles:
         # The operator may not have seen a new key yet.
         named = {entry["user"]: entry["password_file"] for entry in yaml.safe_load(listed)} if self._has_list else {}
         return self._keys.items() <= named.items()
+
+
+def _account_passwords(files: SpecFiles) -> dict[str, bytes | None]:
+    """Return the passwords of the nodes' accounts on the servers, by their path in a pod."""
+    source = files.config.source
+    named = {"source/password": source.password_file, "source-admin/password": source.failover.admin_password_file}
+    return {name: files.read(file) for name, file in named.items() if file}
+
+
+def _query_passwords(access: Document, secrets: Secrets) -> dict[str, bytes | None]:
+    """Return the passwords of the users' accounts that are outside the users' Secret, by their path in a pod."""
+    passwords = {}
+    for user in access.get("users", ()):
+        if "queryAs" not in user:
+            continue
+        reference = user["queryAs"]["passwordSecretRef"]
+        if reference["name"] != access["usersSecretRef"]["name"]:
+            value = secrets.values(reference["name"]).get(reference.get("key", "password"))
+            passwords[f"{USERS_DIRECTORY}/.query-as/{user['name']}"] = value
+    return passwords
 
 
 def _digest(content: bytes) -> str:

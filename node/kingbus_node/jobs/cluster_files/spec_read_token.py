@@ -19,7 +19,7 @@ _KEYS: Final = (READ_TOKEN, *map(str, companions(Path(READ_TOKEN))))
 
 
 class SpecReadToken:
-    """Reads the token when it is created. Methods raise OperationError."""
+    """Reads a BinlogCluster's read-only token at once, and stores its changes. Methods raise OperationError."""
 
     def __init__(self, cluster: Document, secrets: Secrets) -> None:
         name = cluster["metadata"]["name"]
@@ -30,6 +30,7 @@ class SpecReadToken:
         self.values: dict[str, bytes] = {}
         """The token and the files of its rotation, by name."""
         self.obstacle = ""
+        """Why a command cannot change the token; '' if it can."""
         try:
             stored = secrets.values(self._admin_secret)
             if secrets.belongs_to(read_token_secret(name), cluster):

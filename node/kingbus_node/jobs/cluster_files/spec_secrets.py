@@ -64,7 +64,8 @@ class Secrets:
         if values != self.values(name):
             if obstacle := self.obstacle(name):
                 raise OperationError(obstacle)
-            self.changed.update([name] if self.get(name) else ())
+            if self.get(name):
+                self.changed.add(name)
             self._put(name, values, {"labels": {REVISION: str(revision_of(self.get(name)) + 1)}})
 
     def store_keys(self, name: str, values: Mapping[str, bytes | None]) -> None:
@@ -87,7 +88,9 @@ class Secrets:
             self.known[name] = {}
 
     def _put(self, name: str, values: Mapping[str, bytes], metadata: Document) -> None:
+        """Create a Secret, or patch it to have exactly these values. Refuse if it has changed since it was read."""
         old = self.get(name)
+        # In a merge patch, None deletes a key.
         data = dict.fromkeys(old.get("data", ())) | {key: base64.b64encode(one).decode() for key, one in values.items()}
         if old:
             metadata = metadata | {"resourceVersion": old["metadata"]["resourceVersion"]}

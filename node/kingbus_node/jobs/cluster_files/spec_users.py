@@ -41,7 +41,9 @@ def user_of(entry: Document, key_of: Callable[[str], SecretKey]) -> Document:
         user["tables"] = _renamed(entry["tables"], {new: old for old, new in _TABLES.items()})
     if account := entry.get("query_as"):
         secret, key = key_of(account["password_file"])
-        reference = {"name": secret} | ({} if key == "password" else {"key": key})
+        reference = {"name": secret}
+        if key != "password":  # the default
+            reference["key"] = key
         user["queryAs"] = {"user": account["user"], "passwordSecretRef": reference}
     return user
 
@@ -60,4 +62,5 @@ def password_key(entry: Document, before: Document | None) -> str:
 
 
 def _renamed(values: Document, names: Mapping[str, str]) -> Document:
+    """Return the values whose keys are in `names`, each under its new name there."""
     return {new: values[old] for old, new in names.items() if old in values}

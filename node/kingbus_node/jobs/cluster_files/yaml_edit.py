@@ -48,8 +48,13 @@ def _updated(tree: Any, old: object, new: object) -> object:  # noqa: ANN401  # 
         for key, value in new.items():
             tree[key] = _updated(tree[key], old[key], value) if key in old else _quoted(value)
         return tree
-    if not (isinstance(old, list) and isinstance(new, list)):
-        return _quoted(new)
+    if isinstance(old, list) and isinstance(new, list):
+        return _updated_list(tree, old, new)
+    return _quoted(new)
+
+
+def _updated_list(tree: Any, old: list[object], new: list[object]) -> object:  # noqa: ANN401
+    """Change a list's items in place if its length stays. Otherwise remove and insert items, and keep the others."""
     if len(new) == len(old):
         for index, value in enumerate(new):
             tree[index] = _updated(tree[index], old[index], value)
@@ -78,14 +83,25 @@ def _with_comments_in_place(old: str, new: str) -> str:
     """Put each block of comments back above its line. The library attaches it to the previous key, so the block
     disappears with that key, or stays above a new one.
     """
-    lines, block = new.splitlines(), list[str]()
-    for line in old.splitlines():
+    old_lines = old.splitlines()
+    lines = new.splitlines()
+    block: list[str] = []  # the comments since the last line with a value
+    for line in old_lines:
         if line.lstrip().startswith("#"):
             block.append(line)
         elif line.strip():
-            before = [one for one in lines[: lines.index(line)] if one.strip()] if lines.count(line) == 1 else block
-            if block and before[-len(block) :] != block:
-                lines = [one for one in lines if one not in block or old.splitlines().count(one) > block.count(one)]
-                lines[lines.index(line) : lines.index(line)] = block
+            if block and _has_lost_comments(lines, line, block):
+                # Remove the block from where it is now, except for comments that the old text also has elsewhere.
+                lines = [one for one in lines if one not in block or old_lines.count(one) > block.count(one)]
+                index = lines.index(line)
+                lines[index:index] = block
             block = []
     return "".join(f"{line}\n" for line in (*lines, *(comment for comment in block if comment not in lines)))
+
+
+def _has_lost_comments(lines: list[str], line: str, block: list[str]) -> bool:
+    """Return whether `line` occurs exactly once, and the comments in `block` are not right above it."""
+    if lines.count(line) != 1:
+        return False
+    above = [one for one in lines[: lines.index(line)] if one.strip()]
+    return above[-len(block) :] != block

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -26,7 +27,13 @@ _IDENTITY: Final = {"token", f"{layout.PEER}/{KEY}"}
 
 
 class Delivery:
-    """The files of one host. Call `inspect`, then `stage` and `commit`. Methods raise MachineError and OSError."""
+    """Delivers the files of one host. Call `inspect`, then `stage` and `commit`. Methods raise MachineError and
+    OSError.
+
+    :ivar record: what this directory has installed on the host before
+    :ivar found: what the last `inspect` has found there
+    :ivar difference: the files to send and to remove
+    """
 
     def __init__(self, files: ClusterFiles, host: str, machine: Machine) -> None:
         self._files = files
@@ -64,15 +71,22 @@ class Delivery:
         wanted = {
             name: InstalledFile(digest(name, data), self._modified(name, data)) for name, data in self._contents.items()
         }
-        for name, known in self.record.digests.items():
-            there = found[name].digest if name in found else None
-            if there not in known and there in appended_versions(self._contents.get(name, b""), known):
-                known.append(found[name].digest)
-        self.difference = difference = compare(wanted, found, self.record.digests)
+        self._record_appended_versions(found)
+        difference = compare(wanted, found, self.record.digests)
+        self.difference = difference
         if self.is_running and set(difference.unknown) >= _IDENTITY:  # a node of another cluster
             difference.changed_there += difference.unknown
             difference.unknown = []
+        # A file that the host already has counts as installed from here.
         self.record.digests |= {name: [file.digest] for name, file in wanted.items() if name not in difference.send}
+
+    def _record_appended_versions(self, found: Mapping[str, InstalledFile]) -> None:
+        """Count a host's file as installed from here if it only has some of the lines that were appended here since."""
+        for name, known in self.record.digests.items():
+            if name not in found or found[name].digest in known:
+                continue
+            if found[name].digest in appended_versions(self._contents.get(name, b""), known):
+                known.append(found[name].digest)
 
     def _modified(self, name: str, content: bytes) -> float:
         """Return when the host's directory got this content: now, if it is still to be written there."""
@@ -125,5 +139,6 @@ class Delivery:
 
     def note_started(self) -> None:
         """Record that the node has read the installed files at its start."""
-        self.record.new_settings = self.record.new_unit = False
+        self.record.new_settings = False
+        self.record.new_unit = False
         self.save_record()

@@ -33,6 +33,7 @@ class HostRecord:
 
     @classmethod
     def read(cls, home: Path) -> Self:
+        """Return the record in a host's directory, or an empty one if that is missing or damaged."""
         try:
             stored = json.loads(_record_file(home).read_bytes())
             unstored = [key for key in stored["unstored"] if key in KEYS]
@@ -70,14 +71,21 @@ def compare(
     for name in sorted({*wanted, *known}):
         here = wanted.get(name)
         there = found.get(name)
-        if (here and here.digest) == (there and there.digest):
+        if here is None and there is None:
             continue
-        (difference.remove if here is None else difference.send).append(name)
-        if there is None or there.digest in known.get(name, ()):
+        if here is None:
+            difference.remove.append(name)
+        elif there is None or there.digest != here.digest:
+            difference.send.append(name)
+        else:
+            continue
+        if there is None or there.digest in known.get(name, ()):  # the host loses nothing of its own
             continue
         # Without a record, a copy here that has not been touched since the host's was written cannot be the new one.
-        is_newer_here = name not in known and here is not None and here.modified >= there.modified
-        (difference.unknown if is_newer_here else difference.changed_there).append(name)
+        if name not in known and here is not None and here.modified >= there.modified:
+            difference.unknown.append(name)
+        else:
+            difference.changed_there.append(name)
     return difference
 
 

@@ -28,7 +28,9 @@ def record_edits(files: ClusterFiles, deliveries: Mapping[str, Delivery]) -> Non
     for delivery in deliveries.values():
         with contextlib.suppress(ConfigError):  # the host's file is missing or broken
             installed.append(seed(parse(layout.nest(delivery.installed_settings), layout.INSTALLED, {})).configured)
-    for host, delivery in deliveries.items() if installed else ():
+    if not installed:  # a new cluster takes all its settings from the files
+        return
+    for host, delivery in deliveries.items():
         wanted = seed(files.config_of(host)).configured
         edited = {key for key, value in wanted.items() if all(old[key] != value for old in installed)}
         delivery.record.unstored = sorted({*delivery.record.unstored, *edited} - _NEED_A_SWITCH)
@@ -72,6 +74,10 @@ def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
 
 
 def _overridden_by_hosts(files: ClusterFiles) -> Iterator[str]:
+    """Yield a sentence for each host that has its own value in place of a shared setting or file.
+
+    A shared setting that belongs to each host, such as a listen address, counts only if a person has edited it.
+    """
     for host in files.hosts:
         shared = layout.flatten(files.document(""))
         own = layout.flatten(files.document(host))

@@ -19,11 +19,14 @@ from typing import Final, TypeVar
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, write_private
 from kingbus_node.jobs.cluster_files.layout import BACKUP_TIMER, BACKUP_UNITS, INSTALLED, UNIT
+from kingbus_node.util.problems import AnyCause, Message, Text
+from kingbus_node.util.suggestions import suggest
 
 REPLACED: Final = Path(f"{INSTALLED}.replaced")
-UNDO: Final = (
+UNDO: Final = Message(
     "If a change is the cause, restart no other node: they have it too. Undo or correct it in the cluster's directory, "
-    "and run `kingbus config apply --start`"
+    "and run ",
+    suggest("config apply --start"),
 )
 _STAGE: Final = Path(f"{INSTALLED}.new")
 _UNITS: Final = Path("/etc/systemd/system")
@@ -68,8 +71,8 @@ def in_parallel(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> lis
 class MachineError(OperationError):
     """A command on a host has failed. `status` is its exit code, or None after a timeout."""
 
-    def __init__(self, message: str, status: int | None) -> None:
-        super().__init__(message)
+    def __init__(self, summary: Text, status: int | None, *, cause: AnyCause = "", advice: Text = "") -> None:
+        super().__init__(summary, cause=cause, advice=advice)
         self.status = status
 
     @property
@@ -131,8 +134,10 @@ done"""
             for name, content in files.items():
                 write_private(scratch / name, content)
             if sources := [str(path.absolute()) for path in scratch.glob("*")]:
-                remote = ["scp", "-r", *sources, f"root@{self._host}:{_STAGE}"]
-                self._execute(["sudo", "cp", "-r", *sources, str(_STAGE)] if self._is_local else remote, _TIMEOUT)
+                if self._is_local:
+                    self._execute(["sudo", "cp", "-r", *sources, str(_STAGE)], _TIMEOUT)
+                else:
+                    self._execute(["scp", "-r", *sources, f"root@{self._host}:{_STAGE}"], _TIMEOUT)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
         try:
@@ -143,10 +148,14 @@ done"""
             advice = "Correct the files"
             if error.status == _NOT_FOUND:
                 advice = "Install Kingbus in /opt/kingbus there, where the user kingbus must be able to run it"
-            raise MachineError(f"{error}\nNo file was replaced on any host. {advice}", error.status) from error
+            raise MachineError(
+                Message(error, "\nNo file was replaced on any host"), error.status, advice=advice
+            ) from error
+        # These lines come from the host's own ``config check``, which may be of any release.
         return [line.removeprefix("Warning: ") for line in checked.stderr.splitlines() if line.startswith("Warning: ")]
 
     def discard(self) -> None:
+        """Delete the staged files."""
         self._run(f"rm -rf {_STAGE}")
 
     def commit(self, names: Collection[str], removed: Collection[str], kept: Collection[str]) -> None:
@@ -181,18 +190,22 @@ done"""
         try:
             self._run(f"systemctl daemon-reload\nsystemctl {verb} kingbus", _START_TIMEOUT)
         except MachineError as error:
-            advice = (
-                "The node may still be starting. Repeat the command when `systemctl status kingbus` there says active"
-                if error.is_lost
-                else f"The node on {self._host} did not start, and `journalctl -u kingbus` there says why. {UNDO}"
-            )
-            raise MachineError(f"{error}\n{advice}", error.status) from error
+            advice: Text
+            if error.is_lost:
+                advice = "The node may still be starting. Repeat the command when `systemctl status kingbus` there says active"
+            else:
+                advice = Message(
+                    f"The node on {self._host} did not start, and `journalctl -u kingbus` there says why. ", UNDO
+                )
+            raise MachineError(Message(error, "\n", advice), error.status) from error
 
     def _run(self, script: str, timeout: float = _TIMEOUT) -> subprocess.CompletedProcess[str]:
+        """Run a shell script as root on the host. It stops at its first failure."""
         login = ["sudo", "sh", "-c"] if self._is_local else ["ssh", "-n", f"root@{self._host}"]
         return self._execute([*login, f"{_PROLOGUE}\n{script}"], timeout)
 
     def _execute(self, command: Sequence[str], timeout: float) -> subprocess.CompletedProcess[str]:
+        """Run a command on this machine. If it fails, raise MachineError with what it has printed after the login."""
         # Through bash, so that exported functions can wrap ssh, scp and sudo, as in the scripts of `kingbus setup`.
         arguments = ["bash", "-c", '"$@"', "bash", *command]
         try:
@@ -224,6 +237,7 @@ def _log_in_and_run(arguments: Sequence[str], timeout: float) -> subprocess.Comp
 
 
 def _path(name: str) -> str:
+    """Return where a host has the file of this name, quoted for a shell. Units go to systemd's directory."""
     return _paths(_UNITS if name in (UNIT, *BACKUP_UNITS) else INSTALLED, [name])
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -18,6 +18,7 @@ from kingbus_node.jobs.cluster_files.apply.machine import in_parallel
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, pins_keys
 from kingbus_node.source.settings import describe_dropped_source, drops_source
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import shell_words, suggest
 
 
@@ -40,6 +41,7 @@ class DirectoryNode:
     is_old: bool = False
     """Whether it is of a release that cannot reload its configuration."""
     reads: Path | None = None
+    """The configuration file that it reads, or None if it has not said."""
     waiting: Sequence[str] = ()
     """The settings that wait for its restart."""
 
@@ -60,8 +62,14 @@ class DirectoryNode:
     def client(self, url: str = "") -> AdminClient:
         """Return a client with the token and the CA that the directory has now, or else with the CLI's."""
         admin = self.files.config_of(self.host).admin
-        named = (self.files.file_of(self.host, path) if path else None for path in (admin.token_file, admin.tls.ca))
-        return self.cli.at(url or self.urls[0], *(path if path and path.is_file() else None for path in named))
+        return self.cli.at(url or self.urls[0], self._own_copy(admin.token_file), self._own_copy(admin.tls.ca))
+
+    def _own_copy(self, path: Path | None) -> Path | None:
+        """Return the directory's copy of a file that the node's configuration names, or None if there is none."""
+        if path is None:
+            return None
+        file = self.files.file_of(self.host, path)
+        return file if file.is_file() else None
 
     def ask_status(self) -> Status:
         """Return the node's own status, and prefer the URL that gave it. Raises AdminError."""
@@ -89,7 +97,9 @@ class DirectoryNode:
             self._note(self.client().reload_config())
 
     def _note(self, config: ConfigStatus | None) -> None:
-        self.is_old, self.waiting = config is None, config.needs_restart if config else ()
+        """Record what the node has reported about its configuration. An old release reports nothing."""
+        self.is_old = config is None
+        self.waiting = () if config is None else config.needs_restart
         self.reads = None if config is None else Path(config.path)
 
     @property
@@ -143,21 +153,29 @@ def nodes_of_hosts(files: ClusterFiles, client: AdminClient) -> tuple[list[Direc
     addresses = set()
     for host in files.hosts:
         config = files.config_of(host)
-        addresses.add(address := str(config.raft.advertise or config.raft.listen))
+        address = str(config.raft.advertise or config.raft.listen)
+        addresses.add(address)
         # Until its restart, a node has the address that it has published.
         urls = dict.fromkeys(url for url in (admin_url(config, config.admin.listen), published.get(address)) if url)
         nodes.append(DirectoryNode(config.node.name, host, list(urls), files, client))
     in_parallel(DirectoryNode.probe, nodes)
     statuses = [node.status for node in nodes if node.status is not None]
-    clusters = {one.cluster_id for one in statuses} - {""}
-    if status is None or not status.cluster_id:
+    if status is None or not status.cluster_id:  # the CLI's node knows no cluster, so the hosts must tell the members
         status = next((one for one in statuses if one.leader), None)
-    elif status.cluster_id not in clusters and (clusters or not addresses & published.keys()):
+    elif not _is_same_cluster(status, statuses, addresses):
         raise OperationError(
             f"{client.url} belongs to another cluster than the hosts in {files.directory}. Run "
             f"`. {shell_words(files.directory / 'env')}`, or name that cluster's directory with --to"
         )
-    return nodes, [member.name for member in status.members] if status else []
+    members = status.members if status else ()
+    return nodes, [member.name for member in members]
+
+
+def _is_same_cluster(status: Status, of_hosts: Sequence[Status], raft_addresses: Collection[str]) -> bool:
+    """Return whether a status is from the hosts' cluster: by its id, or if no host tells one, by a member's address."""
+    if ids := {one.cluster_id for one in of_hosts if one.cluster_id}:
+        return status.cluster_id in ids
+    return any(member.address in raft_addresses for member in status.members)
 
 
 def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released_script: bool) -> None:
@@ -168,8 +186,9 @@ def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released
     leader = _leader_status(nodes)
     if leader is None or leader.failover == "off":
         return
-    source = leader.source.endpoint or ""
-    for node in nodes if source else ():
+    if not (source := leader.source.endpoint):
+        return
+    for node in nodes:
         settings = node.files.config_of(node.host).source
         is_missing = settings.failover.mode == "off" and source not in map(str, settings.endpoints)
         if is_missing and not (is_released_script and pins_keys(settings)):
@@ -189,7 +208,8 @@ def check_source_stays_listed(nodes: Sequence[DirectoryNode]) -> None:
     source = leader.source.endpoint or ""
     for node in nodes:
         if drops_source(source, leader.config.servers, node.files.config_of(node.host).source):
-            raise OperationError(f"{node.files.directory}: {describe_dropped_source(source)}. Nothing was changed")
+            cause = Message(describe_dropped_source(source), ". Nothing was changed")
+            raise OperationError(str(node.files.directory), cause=cause)
 
 
 def _leader_status(nodes: Sequence[DirectoryNode]) -> Status | None:
@@ -199,7 +219,7 @@ def _leader_status(nodes: Sequence[DirectoryNode]) -> Status | None:
 def check_members(files: ClusterFiles, nodes: Sequence[DirectoryNode], members: Sequence[str]) -> None:
     """Raise OperationError if a member has no directory, and so would miss every change."""
     if missing := [name for name in members if name not in {node.name for node in nodes}]:
-        raise OperationError(
-            f"{files.directory} has no files for the member {missing[0]}. Add its host with `kingbus setup HOST`, or "
-            f"run {suggest('members remove', missing[0])}"
+        advice = Message(
+            "Add its host with ", suggest("setup", "HOST"), ", or run ", suggest("members remove", missing[0])
         )
+        raise OperationError(f"{files.directory} has no files for the member {missing[0]}", advice=advice)

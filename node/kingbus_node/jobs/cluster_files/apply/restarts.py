@@ -13,18 +13,23 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.apply.machine import UNDO
 from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode, first_status
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _TIMEOUT: Final = 300.0
 _SOURCE_TIMEOUT: Final = 30.0
 _INTERVAL: Final = 0.2
-_AGAIN: Final = "The new files are installed. Run `kingbus config apply` again"
+_AGAIN: Final = Message("The new files are installed. Run ", suggest("config apply"), " again")
 
 
 def voters(status: Status | None, *, or_joining: bool = False) -> set[str]:
     """Return the names of the members that vote, and with `or_joining` of those that will once they have caught up."""
     members = status.members if status else ()
-    return {one.name for one in members if (or_joining if one.joining else one.role != "learner")}
+    names = {one.name for one in members if not one.joining and one.role != "learner"}
+    if or_joining:
+        names |= {one.name for one in members if one.joining}
+    return names
 
 
 def keeps_quorum(all_voters: Collection[str], name: str, absent: Collection[str]) -> bool:
@@ -37,7 +42,10 @@ def restart_rank(status: Status | None, name: str) -> tuple[bool, bool]:
     """Return a node's place in the order of restarts. One that is out of contact comes first: the quorum does not miss
     it, and needs it back before another can go. The leader comes last.
     """
-    return (True, False) if status is None else (name not in node_obstacles(status, 0), name == status.leader)
+    if status is None:
+        return True, False
+    is_in_contact = name not in node_obstacles(status, 0)
+    return is_in_contact, name == status.leader
 
 
 class RollingRestart:
@@ -64,19 +72,23 @@ class RollingRestart:
             self._wait(lambda: "" if self._is_connected() else "not connected", _SOURCE_TIMEOUT)
 
     def _restart(self, node: DirectoryNode, reason: str) -> None:
+        """Restart one node once the quorum can spare it, and wait until it has caught up. A leader first hands over."""
         assert node.delivery is not None
         known = voters(self._status, or_joining=True)
-        is_needed = node.name in known and len(known) > 1
+        is_needed = node.name in known and len(known) > 1  # it counts for the quorum of other nodes
         if (down := known & set(self._down)) and not keeps_quorum(known, node.name, down):
             raise OperationError(
                 f"{node.label} must restart {reason}, but the cluster would lose its quorum while "
-                f"{', '.join(sorted(down))} is down. {_AGAIN} once it is back"
+                f"{', '.join(sorted(down))} is down",
+                advice=Message(_AGAIN, " once it is back"),
             )
         is_unknown = self._status is None and len(self._nodes) > 1
         if (is_needed or is_unknown) and (obstacle := self._wait(lambda: self._quorum_obstacle(node.name), _TIMEOUT)):
             raise OperationError(
-                f"{node.label} must restart {reason}, but {obstacle}. {_AGAIN}. If the cluster cannot recover without "
-                "the change, run `systemctl restart kingbus` there"
+                f"{node.label} must restart {reason}, but {obstacle}",
+                advice=Message(
+                    _AGAIN, ". If the cluster cannot recover without the change, run `systemctl restart kingbus` there"
+                ),
             )
         self._observer.check_interrupt()
         if is_needed and self._status and node.name == self._status.leader:
@@ -84,14 +96,15 @@ class RollingRestart:
             try:
                 node.client().transfer_leadership()
             except AdminError as error:
-                self._observer.note(f"{error}. The node tries again when it stops.")
+                self._observer.note(Message(error, ". The node tries again when it stops."))
         self._observer.step(f"Restart {node.label} {reason}")
         node.delivery.machine.restart()
         node.delivery.note_started()
         if obstacle := self._wait(lambda: self._return_obstacle(node, is_member=node.name in known), _TIMEOUT):
-            raise OperationError(f"{node.label} has restarted, but {obstacle}. {UNDO}")
+            raise OperationError(f"{node.label} has restarted, but {obstacle}", advice=UNDO)
 
     def _observe(self) -> None:
+        """Read the cluster's status again, from a node that knows a leader if there is one."""
         self._status = first_status(node.client() for node in self._nodes if node.urls and node.name not in self._down)
 
     def _wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
@@ -105,12 +118,14 @@ class RollingRestart:
         return obstacle
 
     def _lagging(self) -> dict[str, str]:
+        """Return the members that are out of contact or lack what was committed when this wait began, each with why."""
         assert self._status is not None  # it has a leader
         if self._committed is None:  # a fixed target, because under load the followers always trail the newest commit
             self._committed = self._status.commit_index
         return node_obstacles(self._status, self._committed)
 
     def _quorum_obstacle(self, name: str) -> str:
+        """Return why the cluster cannot spare the node `name` now, or ''."""
         if obstacle := leader_obstacle(self._status):
             return obstacle
         lagging = self._lagging()
@@ -124,11 +139,14 @@ class RollingRestart:
         return ", ".join(lagging.values()) or "the other voters are no majority"
 
     def _return_obstacle(self, node: DirectoryNode, *, is_member: bool) -> str:
+        """Return why a restarted node is not back yet, or ''. It must respond, and a member must have caught up."""
         try:
             node.status = node.ask_status()
         except AdminError as error:
             return str(error)
-        return (leader_obstacle(self._status) or self._lagging().get(node.name, "")) if is_member else ""
+        if not is_member:
+            return ""
+        return leader_obstacle(self._status) or self._lagging().get(node.name, "")
 
     def _is_connected(self) -> bool:
         return self._status is not None and self._status.source.state == "connected"

@@ -36,8 +36,9 @@ from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, Clus
 from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
 from kingbus_node.jobs.cluster_files.setup.hosts import add_backup_units, is_this_machine
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.rotating import is_companion
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.suggestions import shell_words, suggest
 from kingbus_node.util.waiting import polling
 
 _RELOAD_TIMEOUT: Final = 30.0  # the admin API takes a new certificate within five seconds
@@ -47,8 +48,13 @@ _OLD_NODE_DELAY: Final = 2.0  # a node that cannot be told to reload checks its 
 
 @dataclass(frozen=True, slots=True)
 class RolloutOptions:
-    """The options of ``kingbus config apply``. `edited`: a person has changed the files, not the command.
-    `from_script`: ``install.sh`` or ``update.sh`` runs it.
+    """The options of ``kingbus config apply``. Routine commands, such as ``users add``, use the defaults.
+
+    :ivar hosts: the hosts that get the files; none means all
+    :ivar start: also install and start the nodes that are not running
+    :ivar overwrite: also replace files that were edited on a host
+    :ivar from_script: ``install.sh`` or ``update.sh`` runs the command
+    :ivar edited: a person has changed the files, not the command
     """
 
     hosts: Sequence[str] = ()
@@ -61,13 +67,16 @@ class RolloutOptions:
 class UnreachedHostsError(OperationError):
     """All nodes have the change, except those on `hosts`, each of which has a message."""
 
-    def __init__(self, message: str, hosts: dict[str, str]) -> None:
+    def __init__(self, message: Text, hosts: dict[str, Text]) -> None:
         super().__init__(message)
         self.hosts = hosts
 
 
 class Rollout:
-    """A running cluster and its `files`. Methods raise OperationError, ConfigError, OSError and AdminError."""
+    """Brings the `files` of a cluster on hosts to its nodes. Create it with `open`.
+
+    Methods raise OperationError, ConfigError, OSError and AdminError.
+    """
 
     def __init__(self, files: ClusterFiles, observer: Observer, options: RolloutOptions) -> None:
         self.files = files
@@ -75,9 +84,9 @@ class Rollout:
         self._options = options
         self.nodes: list[DirectoryNode] = []
         """The nodes that get the files."""
-        self.unreached: dict[str, str] = {}
+        self.unreached: dict[str, Text] = {}
         """The hosts that cannot get them, each with a message."""
-        self._everyone: list[DirectoryNode] = []
+        self._everyone: list[DirectoryNode] = []  # also the nodes that this run leaves out
 
     @classmethod
     @contextlib.contextmanager
@@ -106,7 +115,9 @@ class Rollout:
             silent = [node for node in rollout.nodes if node.status is None and rollout._is_running(node)]
             problems = [*rollout.unreached.values(), *(f"{node.label}: the node does not respond" for node in silent)]
             if require_all and problems:
-                raise OperationError("\n".join((*problems, "Nothing was changed. Repeat the command when all are up")))
+                raise OperationError(
+                    Message.join("\n", [*problems, "Nothing was changed. Repeat the command when all are up"])
+                )
             ineffective.record_edits(rollout.files, dict(rollout._deliveries()))
             if not rollout._options.edited:
                 rollout._check_pending_edits()
@@ -126,38 +137,55 @@ class Rollout:
         return [node.serve_address for node in self.nodes if node.status is not None]
 
     def _find_nodes(self, client: AdminClient) -> None:
+        """Find the nodes that get the files: those of the named hosts, or else all members."""
         files = self.files
-        options = self._options
+        named_hosts = self._options.hosts
+        self._check_directory()
+        if not files.hosts:
+            self._everyone = nodes_without_hosts(files, client)
+            self.nodes = self._everyone
+            return
+        self._everyone, members = nodes_of_hosts(files, client)
+        if named_hosts:
+            self.nodes = [node for node in self._everyone if node.host in named_hosts]
+        else:
+            check_members(files, self._everyone, members)
+            for node in self._everyone:
+                if members and node.name not in members:
+                    self._observer.note(f"{node.host} is left out, because it is not a member of the cluster.")
+                else:
+                    self.nodes.append(node)
+        for node in self.nodes:
+            node.delivery = self._delivery_for(node)
+
+    def _check_directory(self) -> None:
+        """Refuse a directory that has no configuration, lacks a named host, or is for Kubernetes."""
+        files = self.files
         if not files.exists:
             raise OperationError(
                 f"{files.directory / CONFIGURATION} does not exist. Name the cluster's directory with --to, or run "
                 "`. cluster/env`"
             )
-        if unknown := [host for host in options.hosts if host not in files.hosts]:
-            raise OperationError(f"{files.directory} has no host {unknown[0]}. Add it with `kingbus setup`")
+        if unknown := [host for host in self._options.hosts if host not in files.hosts]:
+            advice = Message("Add it with ", suggest("setup"))
+            raise OperationError(f"{files.directory} has no host {unknown[0]}", advice=advice)
         if not files.hosts and kubernetes.has_manifests(files.directory):
             manifests = files.directory / MANIFESTS
             raise OperationError(
                 f"{files.directory} is for Kubernetes, where the operator writes the nodes' files. Edit the manifests "
                 f"in {manifests}, and run `kubectl apply -f {shell_words(manifests)}`"
             )
-        if not files.hosts:
-            self.nodes = self._everyone = nodes_without_hosts(files, client)
-            return
-        self._everyone, members = nodes_of_hosts(files, client)
-        if not options.hosts:
-            check_members(files, self._everyone, members)
-        for node in (node for node in self._everyone if node.host in (options.hosts or files.hosts)):
-            if members and node.name not in members and not options.hosts:
-                self._observer.note(f"{node.host} is left out, because it is not a member of the cluster.")
-                continue
-            self.nodes.append(node)
-            was_tried = (
-                node.reads is None and not options.start and (node.configuration.parent / layout.TRIAL_DATA).is_dir()
-            )
-            if not node.reads_directory and not was_tried:
-                machine = Machine(node.host, is_local=len(files.hosts) == 1 and is_this_machine(node.host))
-                node.delivery = Delivery(files, node.host, machine)
+
+    def _delivery_for(self, node: DirectoryNode) -> Delivery | None:
+        """Return the delivery to a node's host, or None for a node that runs from the cluster's directory."""
+        files = self.files
+        if node.reads_directory:
+            return None
+        # A node that does not say which file it reads has run from here if its data is here. --start installs it.
+        if node.reads is None and not self._options.start and (node.configuration.parent / layout.TRIAL_DATA).is_dir():
+            return None
+        is_local = len(files.hosts) == 1 and is_this_machine(node.host)
+        return Delivery(files, node.host, Machine(node.host, is_local=is_local))
 
     def _check_pending_edits(self) -> None:
         """Keep edits that have not been applied from restarting nodes, or from failing a routine command halfway."""
@@ -167,7 +195,8 @@ class Rollout:
             if names := [*filter(needs_restart, delivery.changed_keys), *unit]:
                 raise OperationError(
                     f"{self.files.directory} has a change of {', '.join(names)} that {host} does not have yet, and "
-                    "that needs a restart. Nothing was changed. First run `kingbus config apply`, or undo that change"
+                    "that needs a restart. Nothing was changed",
+                    advice=Message("First run ", suggest("config apply"), ", or undo that change"),
                 )
         self._stage(changed, discard=True)
         for host, delivery in changed:
@@ -196,6 +225,10 @@ class Rollout:
         return node.host not in self.unreached and node.delivery.is_running
 
     def _inspect(self) -> None:
+        """Compare each host's files with the wanted ones, and record the hosts that cannot get them.
+
+        Refuse files that were edited on a host, unless they are to be overwritten.
+        """
         conflicts = []
         deliveries = dict(self._deliveries())
         self._observer.check_interrupt()
@@ -205,16 +238,17 @@ class Rollout:
             if problem:
                 self.unreached[host] = problem
             elif delivery.found.configuration is None and not self._options.start:
-                self.unreached[host] = f"{host} has no node. Install it with `kingbus config apply --start`"
+                self.unreached[host] = Message(f"{host} has no node. Install it with ", suggest("config apply --start"))
             elif changed := delivery.difference.changed_there:
                 conflicts.append(
                     f"{host} has other files than were installed from here: {_describe(delivery, changed)}"
                 )
         if conflicts and not self._options.overwrite:
-            raise OperationError(
-                "\n".join(conflicts) + f"\nMake the same changes in {self.files.directory}, or replace them with "
-                "`kingbus config apply --overwrite`"
+            advice = Message(
+                f"Make the same changes in {self.files.directory}, or replace them with ",
+                suggest("config apply --overwrite"),
             )
+            raise OperationError(Message.join("\n", [*conflicts, advice]))
 
     def apply(self) -> list[str]:
         """Store the changes in `files`, and return once they are in effect. Return the work that is left to the user,
@@ -240,7 +274,7 @@ class Rollout:
         if self.unreached:
             others = "The other nodes have the files. " if len(self.unreached) < len(self.nodes) else ""
             advice = f"{others}Repeat the command when these hosts are back, and `ssh root@HOST` logs in to each"
-            raise UnreachedHostsError("\n".join((*self.unreached.values(), advice)), dict(self.unreached))
+            raise UnreachedHostsError(Message.join("\n", [*self.unreached.values(), advice]), dict(self.unreached))
         if self._options.edited and not left:
             self._observer.note(f"The nodes have the files in {self.files.directory}.")
         return left
@@ -254,19 +288,24 @@ class Rollout:
             if self._options.edited:
                 raise
             # The earlier edit must not stop a routine command halfway.
-            self._observer.note(f"That failed: {error}. Run `kingbus config apply` afterwards.")
+            self._observer.note(Message("That failed: ", error, ". Run ", suggest("config apply"), " afterwards."))
         if self._options.edited:
             ineffective.report(self.files, running, self._observer)
 
     def _restart(self, reasons: dict[str, str]) -> None:
+        """Restart the nodes that have a reason, one at a time. An error also names the hosts that were not reached."""
         down = [node.name for node in self.nodes if not self._is_running(node) and node.status is None]
         try:
             RollingRestart(self._everyone, down, self._observer).run(reasons)
         except OperationError as error:
-            raise OperationError("\n".join((*self.unreached.values(), str(error))), error.reason) from error
+            raise OperationError(Message.join("\n", [*self.unreached.values(), error]), error.reason) from error
 
     def _stage(self, changed: Sequence[tuple[str, Delivery]], *, discard: bool) -> None:
-        """Let every host check its new files, before any host's are replaced."""
+        """Let every host check its new files, before any host's are replaced.
+
+        The staged files stay for `_commit`, unless a check fails, or the caller wants only the check and says
+        `discard`.
+        """
         # On a new machine, the check needs the node's user, which would be a change.
         deliveries = [one for _, one in changed if not discard or one.found.configuration is not None]
         self._observer.check_interrupt()
@@ -280,6 +319,7 @@ class Rollout:
                 staged.pop_all()
 
     def _preview(self, changed: Sequence[tuple[str, Delivery]]) -> None:
+        """Show the deliveries and restarts that a dry run leaves out."""
         files = self.files
         if not files.hosts and not files.changes:
             self._check_here()
@@ -290,9 +330,10 @@ class Rollout:
             if reason and self._is_running(node) and self._may_restart(node):
                 self._observer.step(f"Restart {node.label} {reason}")
         for problem in self.unreached.values():
-            self._observer.note(f"{problem}.")
+            self._observer.note(Message(problem, "."))
 
     def _store(self) -> None:
+        """Write the changes to the cluster's directory, and update its ``env`` and HAProxy's file."""
         files = self.files
         for _, delivery in self._deliveries():
             delivery.save_record()  # it must know a file before that is deleted here, to delete it on the host
@@ -311,18 +352,20 @@ class Rollout:
             check_node_file(path, lambda warning: self._observer.note_once(f"Warning: {warning}."), {})
 
     def _commit(self, changed: Sequence[tuple[str, Delivery]]) -> None:
+        """Replace each host's files with its staged ones. A host that fails counts as unreached; the others go on."""
         for host, delivery in changed:
             self._observer.check_interrupt()
             self._observer.step(_summary(host, delivery))
             try:
                 delivery.commit()
             except MachineError as error:
-                self.unreached[host] = str(error)
+                self.unreached[host] = Message(error)
                 continue
             if kept := [*delivery.difference.changed_there, *delivery.difference.unknown]:
                 self._observer.note(f"{host} keeps its previous {', '.join(kept)} in {REPLACED}.")
 
     def _start(self) -> None:
+        """Start the nodes that are not running if the user has asked for that, and otherwise only name them."""
         stopped = {host: delivery for host, delivery in self._deliveries() if not delivery.is_running}
         for host in stopped:
             if self._options.start:
@@ -339,16 +382,18 @@ class Rollout:
         running = [node for node in self.nodes if self._is_running(node)]
         for node, problem in zip(running, in_parallel(self._reload_one, running), strict=True):
             if problem:
-                if node.delivery is None or not (node.delivery.record.new_settings and self._may_restart(node)):
-                    self.unreached[node.label] = f"{node.label} has the files, but did not reload them: {problem}"
-                    continue
-                reasons[node.name] = "for its new settings"  # which may include the admin API's address
+                if node.delivery is not None and node.delivery.record.new_settings and self._may_restart(node):
+                    reasons[node.name] = "for its new settings"  # which may include the admin API's address
+                else:
+                    self.unreached[node.label] = Message(
+                        f"{node.label} has the files, but did not reload them: ", problem
+                    )
             elif reason := _restart_reason(node):
                 if node.delivery is None or self._may_restart(node):
                     reasons[node.name] = reason
                 else:
                     self._observer.note_once(
-                        f"{node.label} still needs a restart {reason}: run `kingbus config apply`."
+                        Message(f"{node.label} still needs a restart {reason}: run ", suggest("config apply"), ".")
                     )
             elif node.delivery is not None:
                 node.delivery.note_started()
@@ -356,27 +401,27 @@ class Rollout:
             self._observer.check_interrupt(_OLD_NODE_DELAY)
         return reasons
 
-    def _reload_one(self, node: DirectoryNode) -> str:
-        """Return why a node did not reload, or "". Raises RefusedError if it refuses its files."""
-        problem = ""
+    def _reload_one(self, node: DirectoryNode) -> Text:
+        """Ask a node to reload until it does. Return why it did not, or "". Raises RefusedError for invalid files."""
+        problem: Text = ""
         for _ in polling(_RELOAD_TIMEOUT, _RELOAD_INTERVAL):
             try:
                 node.reload()
             except AdminError as error:
                 if isinstance(error, RefusedError) and error.status != HTTPStatus.UNAUTHORIZED:
                     raise
-                problem = str(error)
+                problem = Message(error)
             else:
                 return ""
         return problem
 
 
-def _inspect_one(delivery: Delivery) -> str:
+def _inspect_one(delivery: Delivery) -> Text:
     """Inspect a host, and return why that failed, or ""."""
     try:
         delivery.inspect()
     except MachineError as error:
-        return str(error)
+        return Message(error)
     return ""
 
 
@@ -386,20 +431,29 @@ def _discard(delivery: Delivery) -> None:
 
 
 def _restart_reason(node: DirectoryNode, *, is_preview: bool = False) -> str:
-    """Return why a node must restart, as a phrase that begins with "for", or ""."""
+    """Return why a node must restart, as a phrase that follows "Restart NODE", or "".
+
+    With `is_preview`, the files that are still to be sent count as if the node had them.
+    """
     delivery = node.delivery
-    sent = delivery.difference.send if delivery is not None and is_preview else ()
-    expected = filter(needs_restart, delivery.changed_keys if delivery is not None and sent else ())
-    if keys := dict.fromkeys((*node.waiting, *expected)):
-        return f"for {', '.join(keys)}"
+    unsent: Sequence[str] = ()
+    keys = list(node.waiting)
+    if is_preview and delivery is not None and delivery.difference.send:
+        unsent = delivery.difference.send
+        keys += filter(needs_restart, delivery.changed_keys)
+    if keys:
+        return f"for {', '.join(dict.fromkeys(keys))}"
     if delivery is None:
         return "if its settings have changed, because its release cannot reload them" if node.is_old else ""
-    if node.is_old and (delivery.record.new_settings or CONFIGURATION in sent):
+    if node.is_old and (delivery.record.new_settings or CONFIGURATION in unsent):
         return "for its new settings, which its release cannot reload"
-    return "for its new systemd unit" if delivery.record.new_unit or layout.UNIT in sent else ""
+    if delivery.record.new_unit or layout.UNIT in unsent:
+        return "for its new systemd unit"
+    return ""
 
 
 def _describe(delivery: Delivery, names: Sequence[str]) -> str:
+    """List the files for a message, and after the configuration the settings in which the host differs."""
     keys = f" ({', '.join(delivery.changed_keys)})"
     return ", ".join(name + (keys if name == CONFIGURATION else "") for name in names)
 
@@ -411,9 +465,13 @@ def _briefly(names: Sequence[str]) -> list[str]:
 
 
 def _summary(host: str, delivery: Delivery) -> str:
+    """Return the step that announces a host's delivery."""
     difference = delivery.difference
     if delivery.found.configuration is None:
         return f"Install the files on {host}"
-    parts = [f"send {_describe(delivery, _briefly(difference.send))}"] if difference.send else []
-    parts += [f"remove {', '.join(_briefly(difference.remove))}"] if difference.remove else []
+    parts = []
+    if difference.send:
+        parts.append(f"send {_describe(delivery, _briefly(difference.send))}")
+    if difference.remove:
+        parts.append(f"remove {', '.join(_briefly(difference.remove))}")
     return f"Update {host}: {'; '.join(parts)}"

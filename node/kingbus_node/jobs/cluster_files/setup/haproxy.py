@@ -274,8 +274,8 @@ def update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> s
         wanted = {_name(address): _line(address) for address in addresses}
         for number, name in found.items():
             if wanted.pop(name, None) is None:
-                lines[number] = ""
-        end = max(found) + 1
+                lines[number] = ""  # that server has left the cluster
+        end = max(found) + 1  # the new servers follow the last listed one
         lines[end:end] = wanted.values()
     _repair(lines)
     names = ",".join(_server_lines(lines, "source").values())
@@ -305,7 +305,7 @@ def _repair(lines: list[str]) -> None:
     options = words("defaults") | words("nodes")
     if "ssl" in options and not options & {"sni-auto", "no-sni-auto"}:
         add("nodes", _NO_SNI)
-    if any(line.startswith("# Kingbus file format") for line in lines):
+    if any(line.startswith("# Kingbus file format") for line in lines):  # if it lacks the rest, a person has removed it
         return
     for section in ("source", "nodes"):
         if "init-addr" not in words("defaults") | words(section):

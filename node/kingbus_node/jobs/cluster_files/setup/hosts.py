@@ -32,10 +32,11 @@ from kingbus_node.jobs.cluster_files.files import (
 from kingbus_node.jobs.cluster_files.layout import BACKUP_UNITS, CERTIFICATES, PEER, UNIT
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
+from kingbus_node.util.problems import ProblemError
 from kingbus_node.util.read_token import READ_TOKEN
 
 
-class SetupError(Exception):
+class SetupError(ProblemError):
     """The requested setup would not work. The message is for the administrator."""
 
 
@@ -62,6 +63,7 @@ class SharedSettings:
 
 
 def shared_sections(document: Document) -> Document:
+    """Return a configuration's sections for a further host. This removes the advertised addresses from `document`."""
     for section in ("admin", "serve"):  # each node has its own
         (document.get(section) or {}).pop("advertise", None)
     return {section: values or {} for section, values in document.items()}
@@ -113,7 +115,7 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
         try:
             address = _address(host)
         except (OSError, UnicodeError) as error:
-            raise SetupError(f"cannot resolve {host}: {error}") from error
+            raise SetupError(f"cannot resolve {host}", cause=error) from error
         if address in found:
             raise SetupError(
                 f"{found[address]} and {host} are the same machine ({address}): expected one for each node"
@@ -173,8 +175,12 @@ def read_shared(cluster: ClusterFiles) -> SharedSettings:
     """Return what a further host gets: the files and settings of a host without its own, or else of the first."""
     host = min(cluster.hosts, key=lambda host: bool(cluster.overrides(host)))
     config = cluster.config_of(host)
-    own = {PEER, *cluster.own_certificates()}
-    written = {name: data for name, data in cluster.contents(host).items() if not own & {name, Path(name).parts[0]}}
+    own = {PEER, *cluster.own_certificates()}  # a directory and files, of which the new host needs its own
+    written = {
+        name: data
+        for name, data in cluster.contents(host).items()
+        if name not in own and Path(name).parts[0] not in own
+    }
     settings = shared_sections(copy.deepcopy(cluster.document(host)))
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
     return SharedSettings(
@@ -187,7 +193,9 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
     taken = {_node_name(host) for host in known_hosts(directory)}
     documents = {}
     for host in hosts:
-        name = host if _node_name(host) in taken else _node_name(host)
+        name = _node_name(host)
+        if name in taken:  # another domain has a host of that name
+            name = host
         taken.add(name)
         documents[host] = _configuration(host, name, shared)
         parse(documents[host], directory / host, {})  # validate before writing anything
@@ -206,6 +214,7 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
 
 
 def _node_name(host: str) -> str:
+    """Return a host name without its domain, or an IP address with dashes in place of its colons."""
     try:
         return str(ipaddress.ip_address(host)).replace(":", "-").strip("-")
     except ValueError:
@@ -213,6 +222,7 @@ def _node_name(host: str) -> str:
 
 
 def _configuration(host: str, name: str, shared: SharedSettings) -> dict[str, object]:
+    """Return a host's configuration: the shared settings, with its own name and addresses."""
     listen = _listen_host(host)
     own: dict[str, dict[str, object]] = {
         "node": {"name": name},
@@ -220,8 +230,9 @@ def _configuration(host: str, name: str, shared: SharedSettings) -> dict[str, ob
         "serve": {"listen": str(Address(listen, shared.port))},
         "admin": {"listen": str(Address(listen, shared.admin_port))},
     }
-    overrides = {section: own.get(section, {}) for section in shared.settings}
-    return {
-        section: {**overrides[section], **settings, **overrides[section]}
-        for section, settings in shared.settings.items()
-    }
+    document: dict[str, object] = {}
+    for section, settings in shared.settings.items():
+        overrides = own.get(section, {})
+        # The host's own keys come first in the file, and their values replace the shared ones.
+        document[section] = {**overrides, **settings, **overrides}
+    return document

@@ -71,6 +71,23 @@ def _url(files: ClusterFiles, host: str) -> str:
     return f"{'http' if admin.tls.cert is None else 'https'}://{Address(host, admin.listen.port)}"
 
 
+def _ending(files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], shared: SharedSettings) -> str:
+    """Return the commands that follow the start of the nodes: form the cluster or join it, wait, and show status."""
+    text = ""
+    if known:
+        joining = [host for host in hosts if host not in known]
+    else:
+        joining = list(hosts[1:])  # the first host of a new cluster is its first member
+        everyone = ",".join(_url(files, host) for host in hosts)  # in the given order, unlike the environment's
+        init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {shlex.quote(everyone)}"
+        text += f"kingbus leader show >/dev/null 2>&1 || {init}\n"
+    if joining:
+        addresses = [str(Address(host, shared.raft_port)) for host in joining]
+        text += f"kingbus members add {shlex.join(addresses)}\n"
+    text += _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED
+    return text + "kingbus status\n"
+
+
 class Scripts:
     """The commands that start `hosts`, in a cluster that has the `known` hosts. Methods raise OSError."""
 
@@ -87,17 +104,10 @@ class Scripts:
             "options": _OVERWRITE if hosts[0] in known else "",
             "started": shlex.join(_url(files, host) for host in hosts),
         }
-        added = hosts if known else hosts[1:]  # the first host of a new cluster is its first member
-        everyone = ",".join(_url(files, host) for host in hosts)  # in the given order, unlike the environment's
-        joining = [str(Address(host, shared.raft_port)) for host in added if host not in known]
-        init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {shlex.quote(everyone)}"
-        self._ending = "" if known else f"kingbus leader show >/dev/null 2>&1 || {init}\n"
-        self._ending += f"kingbus members add {shlex.join(joining)}\n" if joining else ""
-        self._ending += (
-            _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED
-        ) + "kingbus status\n"
+        self._ending = _ending(files, known, hosts, shared)
 
     def write(self) -> None:
+        """Write the file that points the CLI at the nodes, and the script that installs and starts them."""
         write_environment(self._files)
         write_private(self.script, ((_HEAD + _APPLY).format(**self._values) + self._ending).encode(), 0o700)
 
