@@ -20,6 +20,7 @@ from kingbus_node.cli.replicas import account_options
 from kingbus_node.cli.source_rejoin import exit_if_refused
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.candidates.add import AddCandidateResult
@@ -105,7 +106,7 @@ def add_candidate(
             "server": str(server),
             "promotable": result.is_ready,
             "protected": result.protected_source is not None,
-            "work_left": list(result.work_left),
+            "work_left": [str(line) for line in result.work_left],
         }
         print_outcome(fields, _describe_addition(server, result), form, dry_run=job.dry_run)
     if result.rejoin is not None:
@@ -114,7 +115,7 @@ def add_candidate(
         sys.exit(WORK_LEFT)
 
 
-def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[str]:
+def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[Text]:
     if result.rejoin is not None and result.rejoin.refusal is None:
         yield result.rejoin.describe(server)
     if result.is_ready:

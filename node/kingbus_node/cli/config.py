@@ -15,6 +15,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, default_directory, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_data, printable, show, text
+from kingbus_node.util.problems import Text
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.cluster_files.check import Findings
@@ -100,21 +101,27 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
         names = [parse_table(table) for table in tables]
     except ValueError as error:
         raise click.BadParameter(printable(str(error)), param_hint="--table") from None
-    warnings: list[str] = []
+    warnings: list[Text] = []
     try:
         if path is None:
             files = check_directory(ClusterFiles(default_directory()), warnings.append)
         else:
-            warnings += filter(None, [missing_edits(path)])
+            if missing := missing_edits(path):
+                warnings.append(missing)
             files = check_node_file(path, warnings.append)
     except (ConfigError, OperationError, OSError) as error:
-        raise click.ClickException(str(error)) from error
+        raise click.ClickException(printable(error, lines=True)) from error
     finally:
         warnings = list(dict.fromkeys(warnings))  # hosts have most of them in common
         for warning in warnings:
             click.echo(f"Warning: {printable(warning)}", err=True)
     access = [table_access(name, user, tables) for name in names for user, tables in files.filters.items()]
-    response = {"settings": files.settings, "users": files.users, "tables": access, "warnings": warnings}
+    response = {
+        "settings": files.settings,
+        "users": files.users,
+        "tables": access,
+        "warnings": [str(warning) for warning in warnings],
+    }
     show(response, form, _add_query_note(_access_report(access) if names else _report(files), files.users))
 
 
@@ -168,4 +175,6 @@ def _add_query_note(report: Report, users: Sequence[Document]) -> Report:
 
 
 def _format_value(value: object) -> str:
-    return text(", ".join(value) or None if isinstance(value, list) else value)
+    if isinstance(value, list):
+        return text(", ".join(value) or None)
+    return text(value)

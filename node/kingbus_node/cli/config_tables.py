@@ -11,9 +11,15 @@ def parse_table(text: str) -> TableName:
     database, table = split_pattern(text)
     if database is None:
         raise ValueError(f"{text!r}: expected DATABASE.TABLE")
-    if any(not part.startswith("`") and ({"*", ","} & set(part) or part != part.strip()) for part in (database, table)):
-        raise ValueError(f"{text!r}: expected one table, without wildcards or spaces around its name")
-    return TableName(*(part[1:-1].replace("``", "`") if part.startswith("`") else part for part in (database, table)))
+    names = []
+    for part in (database, table):
+        if part.startswith("`"):
+            names.append(part[1:-1].replace("``", "`"))
+        elif "*" in part or "," in part or part != part.strip():
+            raise ValueError(f"{text!r}: expected one table, without wildcards or spaces around its name")
+        else:
+            names.append(part)
+    return TableName(*names)
 
 
 def table_access(name: TableName, user: str, tables: TableFilter | None) -> dict[str, object]:

@@ -58,9 +58,16 @@ def turn_off(job: JobOptions, form: Format) -> None:
         from kingbus_node.jobs.changes.candidates.turn_off import turn_failover_off
     with job.running() as context:
         result = turn_failover_off(context)
-        action = "pending" if result.work_left else "turned off" if result.was_on else "unchanged"
-        done = f"Failover is off, and {result.source} is the source." if result.was_on else "Failover is off already."
-        fields = {"source": str(result.source), "action": action, "work_left": list(result.work_left)}
-        print_outcome(fields, result.work_left or [done], form, dry_run=job.dry_run)
+        if result.work_left:
+            action = "pending"
+            lines = result.work_left
+        elif result.was_on:
+            action = "turned off"
+            lines = [f"Failover is off, and {result.source} is the source."]
+        else:
+            action = "unchanged"
+            lines = ["Failover is off already."]
+        fields = {"source": str(result.source), "action": action, "work_left": [str(line) for line in result.work_left]}
+        print_outcome(fields, lines, form, dry_run=job.dry_run)
     if result.work_left:
         sys.exit(WORK_LEFT)

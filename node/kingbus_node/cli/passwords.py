@@ -14,6 +14,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
@@ -102,7 +103,12 @@ def rotate(
     with needs_node_extra():
         from kingbus_node.jobs.changes.passwords.changes import rotate_passwords
         from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest
-    old = OldSecret.LATER if keep_old else OldSecret.NOW if discard_old else OldSecret.WHEN_UNUSED
+    if keep_old:
+        old = OldSecret.LATER
+    elif discard_old:
+        old = OldSecret.NOW
+    else:
+        old = OldSecret.WHEN_UNUSED
     with job.running("the source") as context:
         rotated = rotate_passwords(context, PasswordsRequest(names, replicas, force, old, password_file))
         secrets = [
@@ -124,14 +130,16 @@ def _describe_changed(secret: RotatedSecret) -> str:
     return f"{verb} {secret.description}. It is in {' and '.join(place.name for place in secret.places)}."
 
 
-def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
+def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[Text]:
     from kingbus_node.jobs.changes.passwords.nodes import describe_readers
 
     for kept in (one for one in rotated if one.is_old_valid):
         users = f", and may be in use by {describe_readers(kept.old_readers)}" if kept.old_readers else ""
         replicas = " With --replica HOST:PORT, that also gives a replica the new one." if kept.old_readers else ""
         yield f"The old password of {kept.name} stays valid{users}."
-        yield f"When its clients have the new one, run {suggest('passwords discard', kept.name)}.{replicas}"
+        yield Message(
+            "When its clients have the new one, run ", suggest("passwords discard", kept.name), f".{replicas}"
+        )
 
 
 @passwords.command()

@@ -148,12 +148,14 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
         commands = [] if job.dry_run or result.awaits else list(_next_commands(result))
         heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
         lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
-        print_outcome({"servers": names, "work_left": left, "next": commands}, lines, form, dry_run=job.dry_run)
+        fields = {"servers": names, "work_left": [str(line) for line in left], "next": commands}
+        print_outcome(fields, lines, form, dry_run=job.dry_run)
     if left:
         sys.exit(WORK_LEFT)
 
 
 def _next_commands(result: PrepareResult) -> Iterator[str]:
+    """Yield the command lines that start or update the nodes, and then those that make each candidate a replica."""
     from kingbus_node.jobs.cluster_files import kubernetes
     from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
@@ -161,7 +163,9 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
     source = result.servers[0].address
     to = () if files.directory == Path(DIRECTORY) else ("--to", files.directory)
     is_kubernetes = kubernetes.has_manifests(files.directory)
-    spell = (FOR_PLUGIN if is_kubernetes and not spelling().is_plugin else spelling()).command
+    spell = spelling().command
+    if is_kubernetes and not spelling().is_plugin:  # the user will reach this cluster through kubectl
+        spell = FOR_PLUGIN.command
     if is_kubernetes:
         yield f"kubectl apply -f {shell_words(files.directory / MANIFESTS)}"
     elif result.is_running:

@@ -15,7 +15,8 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.setup import SetupResult
@@ -88,7 +89,7 @@ def setup(
     try:
         result = set_up_cluster(SetupRequest(directory, hosts, port, ask_source))
     except (SetupError, OperationError, ServerError, CertificatesError, ConfigError, ValueError, OSError) as error:
-        raise click.ClickException(str(error)) from error
+        raise click.ClickException(printable(error, lines=True)) from error
     print_result(asdict(result), form, "\n".join(_describe(result)))
 
 
@@ -99,7 +100,7 @@ def _describe(result: SetupResult) -> Iterator[str]:
     hosts = ", ".join(result.hosts)
     yield from map(printable, result.notes)
     if not result.added:
-        yield f"{directory} already has files for {hosts}. After a change, `kingbus config apply` is enough."
+        yield f"{directory} already has files for {hosts}. After a change, {suggest('config apply')} is enough."
         if result.first_script:
             yield f"If the cluster has never been started, run {result.first_script} instead."
     yield f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs."
@@ -141,5 +142,6 @@ def _prompt_for_source(
         except (SetupError, ServerError, ValueError) as error:
             if not retries or (source and user and password_file):
                 raise
-            click.echo(printable(f"{error}\nTry again; Enter keeps the previous answer.", lines=True), err=True)
+            message = Message(error, "\nTry again; Enter keeps the previous answer.")
+            click.echo(printable(message, lines=True), err=True)
     raise AssertionError

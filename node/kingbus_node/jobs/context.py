@@ -22,17 +22,28 @@ from kingbus_node.kube.api import expected_cluster
 
 @dataclass(frozen=True)
 class JobContext:
-    """The cluster, the DBA and the terminal. Nothing is read or contacted until a job asks for it."""
+    """Gives a job the cluster, the DBA's login and the terminal. Nothing is read or contacted until the job asks.
+
+    :ivar cluster: the place where the cluster's settings are kept
+    :ivar client: the nodes' admin API
+    :ivar observer: shows steps and progress, and in a dry run the SQL
+    :ivar archive_name: the archive to open, if ``archive.url`` holds several
+    :ivar defaults_file: the option file with the DBA's login, if the user has named one
+    :ivar confirm: asks the user a question, and returns whether the answer is yes
+    :ivar keep_file: makes a saved file outlive the job, and returns where the user finds it
+    :ivar delegate: offers a long step to another machine, such as a pod. It returns True if the step was done there
+    :ivar is_remote: the job runs in a pod, so a command that it suggests cannot name its files
+    """
 
     cluster: ClusterDirectory
     client: AdminClient
-    observer: Observer  # shows steps and progress, and in a dry run the SQL
-    archive_name: str | None = None  # if ``archive.url`` holds several
+    observer: Observer
+    archive_name: str | None = None
     defaults_file: Path | None = None
     confirm: Callable[[str], bool] = lambda _question: False
-    keep_file: Callable[[Path], str] = str  # makes a saved file outlive the job, and returns where the user finds it
-    delegate: Callable[[object], bool] = lambda _request: False  # does a long step elsewhere, if it returns True
-    is_remote: bool = False  # it runs in a pod, so a command that it suggests cannot name its files
+    keep_file: Callable[[Path], str] = lambda path: str(path)
+    delegate: Callable[[object], bool] = lambda _request: False
+    is_remote: bool = False
 
     @property
     def dry_run(self) -> bool:

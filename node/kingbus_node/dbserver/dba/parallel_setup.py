@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dba.channel import STOP_TIMEOUT
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_restoration, plan_set_up
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 
@@ -33,8 +34,12 @@ def warning_on_refusal(session: DbaSession) -> Iterator[None]:
         yield
     except (QueryError, Refused) as error:
         session.observer.note_once(
-            f"Warning: parallel apply was not set up on {session.address}: {str(error).rstrip('.')}. It may fall "
-            f"behind a busy source. Remove the cause, and run {suggest('candidates tune', session.address)}."
+            Message(
+                f"Warning: parallel apply was not set up on {session.address}: {str(error).rstrip('.')}. It may fall "
+                "behind a busy source. Remove the cause, and run ",
+                suggest("candidates tune", session.address),
+                ".",
+            )
         )
 
 
@@ -44,8 +49,12 @@ def run_set_up(session: DbaSession, change: ParallelChange) -> None:
         change.run(session, partial(session.run, timeout=STOP_TIMEOUT))
     if change.keeps_few_workers:
         session.observer.note_once(
-            f"{session.address} keeps your own settings for its applier, with which it may fall behind a busy source. "
-            f"To replace them once the cluster runs, use {suggest('candidates tune', session.address)}."
+            Message(
+                f"{session.address} keeps your own settings for its applier, with which it may fall behind a busy "
+                "source. To replace them once the cluster runs, use ",
+                suggest("candidates tune", session.address),
+                ".",
+            )
         )
     if change.keeps_init_replica:
         session.observer.note_once(

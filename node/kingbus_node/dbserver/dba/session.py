@@ -21,6 +21,7 @@ from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.variables import Variables, read_variables
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.waiting import wait_until
 
 LOCK_WAIT_TIMEOUT: Final = 60
@@ -39,9 +40,10 @@ def first_login() -> Iterator[None]:
     try:
         yield
     except Disconnected as error:
-        raise OperationError(f"{error}. Check the address, and that the server is running", Reason.LOGIN) from error
+        advice = "Check the address, and that the server is running"
+        raise OperationError(Message(error), Reason.LOGIN, advice=advice) from error
     except Refused as error:
-        raise OperationError(str(error), Reason.LOGIN) from error
+        raise OperationError(Message(error), Reason.LOGIN) from error
 
 
 class DbaSession(Executor):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from kingbus_node.jobs.cluster_files.apply.difference import FileDifference
 from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, RolloutOptions
 from kingbus_node.jobs.context import JobContext
 
@@ -33,6 +34,6 @@ def apply_files(context: JobContext, request: RolloutOptions) -> ApplyResult:
         left = rollout.apply()
     nodes = []
     for node in rollout.nodes:
-        sent, removed = (node.delivery.difference.send, node.delivery.difference.remove) if node.delivery else ([], [])
-        nodes.append(NodeUpdate(node.name, node.host or None, sent, removed))
+        difference = FileDifference() if node.delivery is None else node.delivery.difference
+        nodes.append(NodeUpdate(node.name, node.host or None, difference.send, difference.remove))
     return ApplyResult(nodes, left, context.dry_run)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Literal
 
 from kingbus_node.api.client import AdminClient
@@ -14,6 +15,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,32 +38,57 @@ class DirectDrainResult:
     warnings: Sequence[str] = ()
 
 
+class _Failover(Enum):
+    """What the cluster has said about its failover."""
+
+    UNKNOWN = auto()  # it has not responded
+    OFF = auto()
+    ON = auto()
+    ON_WITHOUT_DRAINS = auto()  # a node runs a release that knows no drains
+
+
+def _failover_of(primary: Primary | None) -> _Failover:
+    if primary is None:
+        return _Failover.UNKNOWN
+    if primary.managed:
+        return _Failover.ON
+    if primary.managed is False or primary.protected.state == "off":  # with an earlier release, `managed` is None
+        return _Failover.OFF
+    return _Failover.ON_WITHOUT_DRAINS
+
+
 def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDrainResult:
     """Fence the server, or undo that. Raises OperationError."""
     server = str(request.server)
     primary = request.primary
+    failover = _failover_of(primary)
     is_source = primary is not None and primary.server == server
-    is_managed = primary is not None and bool(primary.managed)
-    is_off = primary is not None and not is_managed and (primary.managed is False or primary.protected.state == "off")
-    why = request.failure or (
-        "failover is off" if is_off else "a node runs an earlier release, which may unfence the server"
-    )
+    why = _why_not_by_leader(request, failover)
     result = DirectDrainResult(server, "drained", warnings=[f"the cluster could not do this: {why}"])
     try:
         direct = DirectDrain(context.login, request.server)
         if request.undo:
-            direct.undo(unfence=is_off or is_source)  # any leader unfences a replica
+            direct.undo(unfence=failover is _Failover.OFF or is_source)  # any leader unfences a replica
             return replace(result, state="undone")
-        if primary is not None and is_source and not is_off and not is_managed:
+        if primary is not None and is_source and failover is _Failover.ON_WITHOUT_DRAINS:
             result = _switch_over(context.client, primary, result)
         direct.drain(request.wait if request.failure else 0)
     except (ServerError, OperationError) as error:
         # The leader cannot reach it either, so this is not a wrong address or this machine's firewall.
-        if not request.undo and is_managed and isinstance(error.__cause__, ConnectionRefusedError):
+        if not request.undo and failover is _Failover.ON and isinstance(error.__cause__, ConnectionRefusedError):
             return replace(result, state="stopped")
         outcome = "may still be drained" if request.undo else "is not fenced"
-        raise OperationError(f"{server} {outcome}: {error}\nThe cluster could not do this either: {why}") from error
+        cause = Message(error, f"\nThe cluster could not do this either: {why}")
+        raise OperationError(f"{server} {outcome}", cause=cause) from error
     return result
+
+
+def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> str:
+    if request.failure:
+        return request.failure
+    if failover is _Failover.OFF:
+        return "failover is off"
+    return "a node runs an earlier release, which may unfence the server"
 
 
 def _switch_over(client: AdminClient, primary: Primary, result: DirectDrainResult) -> DirectDrainResult:

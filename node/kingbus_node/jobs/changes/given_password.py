@@ -19,9 +19,17 @@ def read_given_password(file: Path) -> bytes:
     except (OSError, ValueError) as error:
         why = getattr(error, "strerror", "not text in UTF-8")
         raise OperationError(f"{file}: expected a text file with the password: {why}") from None
-    problem = f"is longer than {_MAX_BYTES} bytes" if len(password) > _MAX_BYTES else text_files.password_hint(password)
-    if not problem and not text.isprintable():
-        problem = "contains a control character"
-    if problem:
+    if problem := _why_unusable(password, text):
         raise OperationError(f"the password in {file} {problem}. Correct it")
     return password
+
+
+def _why_unusable(password: bytes, text: str) -> str:
+    """Return what is wrong with a password, which reads as `text`, or ''."""
+    if len(password) > _MAX_BYTES:
+        return f"is longer than {_MAX_BYTES} bytes"
+    if hint := text_files.password_hint(password):
+        return hint
+    if not text.isprintable():
+        return "contains a control character"
+    return ""

@@ -49,6 +49,7 @@ def _install_clone(session: DbaSession, *, accepts_risk: bool) -> bool:
 
 
 def _refuse_held_events(session: DbaSession) -> None:
+    """Refuse a server on which only super_read_only keeps scheduled events from running: an installation lifts it."""
     variables = session.variables()
     is_held = variables.get("super_read_only") == "ON" and variables["event_scheduler"] == "ON"
     if is_held and list_events(session, "STATUS = 'ENABLED'"):

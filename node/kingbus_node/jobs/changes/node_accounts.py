@@ -18,6 +18,7 @@ from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.util.problems import Message
 
 
 def set_up_node_accounts(session: DbaSession, settings: SourceSettings) -> None:
@@ -26,8 +27,9 @@ def set_up_node_accounts(session: DbaSession, settings: SourceSettings) -> None:
 
 
 def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
-    """Do the same on a server that was restored for a cluster that waits for it. The restore is valid also without the
-    passwords, so their absence is only noted.
+    """Set up the nodes' accounts on a server that was restored for a cluster that waits for it.
+
+    The restore is valid also without the passwords, so if they cannot be read, that is only noted.
     """
     if (settings := context.cluster.source_settings()) is None:
         return
@@ -35,8 +37,12 @@ def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
         accounts = [*_node_accounts(settings)]
     except Refused as error:
         session.observer.note(
-            f"The nodes' accounts on {session.address} keep their passwords from the backup, because the current ones "
-            f"cannot be read here: {error}."
+            Message(
+                f"The nodes' accounts on {session.address} keep their passwords from the backup, because the current "
+                "ones cannot be read here: ",
+                error,
+                ".",
+            )
         )
         return
     _set_up(session, settings, accounts)
@@ -51,6 +57,7 @@ def _set_up(session: DbaSession, settings: SourceSettings, accounts: list[NodeAc
 
 
 def _node_accounts(settings: SourceSettings) -> Iterator[NodeAccount]:
+    """Yield the account that reads the binlog, and with failover the one that manages servers, if that is another."""
     reader = read_user(settings)
     files = {reader: settings.password_file}
     admin = None
@@ -59,6 +66,12 @@ def _node_accounts(settings: SourceSettings) -> Iterator[NodeAccount]:
         admin = read_user(managing)
         files[admin] = managing.password_file
     for user, file in files.items():
-        rewinds = user == admin and settings.failover.rejoin == "rewind"
-        roles = {"reads": user == reader, "manages": user == admin, "rewinds": rewinds}
-        yield NodeAccount(user, read_password(file), file or Path(), is_new=False, **roles)
+        yield NodeAccount(
+            user,
+            read_password(file),
+            file or Path(),
+            is_new=False,
+            reads=user == reader,
+            manages=user == admin,
+            rewinds=user == admin and settings.failover.rejoin == "rewind",
+        )

@@ -36,11 +36,15 @@ from kingbus_node.jobs.cluster_files.setup.scripts import INSTALL_SCRIPT, Script
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
 class SetupRequest:
-    """`ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
+    """The arguments of ``kingbus setup``. `port` is the one on which the nodes serve replicas.
+
+    `ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
     returns the result of `probe_source`.
     """
 
@@ -52,7 +56,14 @@ class SetupRequest:
 
 @dataclass(frozen=True, slots=True)
 class SetupResult:
-    """`script` installs and starts the `hosts`. `trial` has the commands that run them all on this machine instead."""
+    """The files that were written, as the command prints them.
+
+    :ivar added: the hosts are new; otherwise the directory already had their files
+    :ivar script: installs and starts the `hosts`
+    :ivar environment: the file that points the CLI at the nodes
+    :ivar first_script: the script that starts the cluster for the first time, if the directory has it
+    :ivar trial: the commands that run all nodes on this machine instead, if several hosts are all this machine
+    """
 
     directory: str
     hosts: list[str]
@@ -78,11 +89,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     hosts = request.hosts
     known = known_hosts(request.directory)
     is_adding = not set(hosts) <= set(known)
-    if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
-        more = f"; {directory} has files for {', '.join(known)}" if known else ""
-        raise SetupError(f"expected each host once, and either only new hosts or only existing ones{more}")
-    if not known and len(hosts) in (0, 2):
-        raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
+    _check_host_list(request, known, is_adding=is_adding)
     notes = []
     local = []
     if known:
@@ -104,7 +111,9 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         files.write()
         scripts = Scripts(files, known, hosts, shared)
         scripts.write()
-        notes += (*files.notes, *filter(None, [haproxy.write_configuration(files)]))
+        notes += files.notes
+        if haproxy_note := haproxy.write_configuration(files):
+            notes.append(haproxy_note)
     return SetupResult(
         directory=str(directory),
         hosts=list(hosts),
@@ -118,19 +127,35 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     )
 
 
+def _check_host_list(request: SetupRequest, known: Sequence[str], *, is_adding: bool) -> None:
+    """Refuse a repeated host, a mix of new and `known` hosts, and a new cluster of no or two hosts."""
+    hosts = request.hosts
+    if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
+        more = f"; {request.directory} has files for {', '.join(known)}" if known else ""
+        raise SetupError(f"expected each host once, and either only new hosts or only existing ones{more}")
+    if not known and len(hosts) in (0, 2):
+        raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
+
+
 def _check_further_hosts(files: ClusterFiles, hosts: Sequence[str], shared: SharedSettings) -> list[str]:
-    """Return those of `hosts` that are this machine."""
+    """Check that new hosts can reach the source and the other nodes. Return those of them that are this machine."""
     local = resolve_hosts(hosts, shared.port, files.hosts)
     if shared.source_is_loopback and len(local) < len(hosts):
-        raise SetupError(
-            "the source has a loopback address, which nodes on other machines cannot reach. Switch to an address that "
-            f"all can reach with `kingbus source switch HOST:PORT`, and put it into {files.home / CONFIGURATION}"
+        advice = Message(
+            "Switch to an address that all can reach with ",
+            suggest("source switch", "HOST:PORT"),
+            f", and put it into {files.home / CONFIGURATION}",
         )
+        raise SetupError("the source has a loopback address, which nodes on other machines cannot reach", advice=advice)
     check_reachable([*files.hosts, *hosts])
     return local
 
 
 def _find_source(request: SetupRequest, *, has_remote: bool) -> tuple[str, SharedSettings]:
+    """Check the source that ``source prepare`` has written to the directory, or else ask the user for one.
+
+    Return the server's description and the shared settings. `has_remote`: some hosts are other machines.
+    """
     if not is_prepared(request.directory):
         return request.ask_source(has_remote)
     version, shared = _take_prepared(request.directory, request.port)
@@ -154,10 +179,10 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
             info = check.check_source(connection, settings.model_copy(update={"server_id": reading}))
             key = check.public_key(connection)
         except Refused as error:
-            if error.code is None:
+            if error.code is None:  # Kingbus has refused the server, so no privilege is missing
                 raise
             grant = f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {user}"
-            raise SetupError(f"{error}. Run on the source: {grant}") from error
+            raise SetupError(Message(error), advice=f"Run on the source: {grant}") from error
     source = {"endpoints": [str(endpoint)], "user": user, "password_file": SOURCE_PASSWORD, "server_id": reading}
     written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account()}
     if key:

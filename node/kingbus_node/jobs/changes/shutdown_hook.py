@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
-def shutdown_hook_advice(*, on_kubernetes: bool) -> str:
+
+def shutdown_hook_advice(*, on_kubernetes: bool) -> Message:
+    """Return why a source needs the hook, and the command that prints it."""
     if on_kubernetes:
-        how = "`kingbus source drain --print kubernetes` prints it as a patch for the servers' StatefulSet"
+        how = Message(suggest("source drain --print kubernetes"), " prints it as a patch for the servers' StatefulSet")
     else:
-        how = "`kingbus source drain --print systemd` shows how to install it on each server"
-    return f"A source must be drained before it stops, or it can lose commits. The shutdown hook does that: {how}."
+        how = Message(suggest("source drain --print systemd"), " shows how to install it on each server")
+    return Message(
+        "A source must be drained before it stops, or it can lose commits. The shutdown hook does that: ", how, "."
+    )

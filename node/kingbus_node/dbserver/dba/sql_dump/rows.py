@@ -20,6 +20,8 @@ from kingbus_node.dbserver.dba.sql_dump.tables import Table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones, zone_name
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _STATEMENT: Final = 1 << 20  # bytes of rows in one statement, unless it has only one
 _MIN_PACKET: Final = 4 << 20  # the smallest default of max_allowed_packet, that of MySQL 5.7
@@ -223,8 +225,8 @@ def _period(table: Table) -> Sequence[TableColumn]:
     named = [column for column in table.columns if column.is_period]
     if any(column.type != "timestamp" for column in named):
         raise OperationError(
-            f"{table} is versioned by transaction id, and SQL cannot load such a history. Use a physical tool, as "
-            "with `kingbus backup create --command`"
+            f"{table} is versioned by transaction id, and SQL cannot load such a history",
+            advice=Message("Use a physical tool, as with ", suggest("backup create --command")),
         )
     return named or HIDDEN_PERIOD
 

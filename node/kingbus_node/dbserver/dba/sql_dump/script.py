@@ -26,6 +26,7 @@ from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.object_names import ObjectNames
 from kingbus_node.dbserver.provider_objects import is_provider_object, table_pattern
+from kingbus_node.util.suggestions import suggest
 
 _SYSTEM: Final = "mysql"
 _OWN_STATE: Final = (
@@ -88,22 +89,27 @@ class DumpScript:
         self._sequences: list[tuple[str, str]] = []
         self._views: list[View] = []
         for database in self._databases:
-            listed = [
-                (name, kind)
-                for name, kind in session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}")
-                if names.may_have("table", database, name)
-                if not is_provider_object(database, name) or self._admit_provider_table(name, is_view=kind == "VIEW")
-            ]
-            self._views += read_views(session, database, [name for name, kind in listed if kind == "VIEW"])
-            for name, kind in listed:
-                if kind == "SEQUENCE":
-                    self._sequences.append((database, name))
-                elif kind != "VIEW" and not (database == _SYSTEM and (name.startswith(_OWN_STATE) or name == _EVENTS)):
-                    self._tables[database].append(name)
+            self._list_objects(database)
         self._views = spread_staleness(self._views)
         self.warnings += (view.warning for view in self._views if view.is_stale)
         self._histograms = _read_histograms(session)
         self._updates_statistics = session.value("SELECT @@GLOBAL.innodb_stats_auto_recalc") in ("1", "ON")
+
+    def _list_objects(self, database: str) -> None:
+        """Add those of a database's views, sequences and tables that belong into the dump."""
+        listed = [
+            (name, kind)
+            for name, kind in self._session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}")
+            if self._names.may_have("table", database, name)
+            if not is_provider_object(database, name) or self._admit_provider_table(name, is_view=kind == "VIEW")
+        ]
+        self._views += read_views(self._session, database, [name for name, kind in listed if kind == "VIEW"])
+        for name, kind in listed:
+            is_left_out = database == _SYSTEM and (name.startswith(_OWN_STATE) or name == _EVENTS)
+            if kind == "SEQUENCE":
+                self._sequences.append((database, name))
+            elif kind != "VIEW" and not is_left_out:
+                self._tables[database].append(name)
 
     def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes | Read]:
         """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
@@ -208,7 +214,7 @@ class DumpScript:
             if table.definition.is_versioned and not self._session.dialect.can_load_history:
                 self.warnings.append(
                     f"The dump has the current rows of {table}, but not its history, which needs MariaDB 10.11. Use a "
-                    "physical tool, as with `kingbus backup create --command`."
+                    f"physical tool, as with {suggest('backup create --command')}."
                 )
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
@@ -271,7 +277,7 @@ def _reading(database: str, name: str) -> Iterator[None]:
     try:
         yield
     except QueryError as error:
-        raise OperationError(f"cannot read the table {database}.{name}: {error}") from error
+        raise OperationError(f"cannot read the table {database}.{name}", cause=error) from error
 
 
 def _read_histograms(session: DumpSession) -> dict[tuple[str, str], str]:

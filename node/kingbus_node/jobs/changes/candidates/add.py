@@ -29,8 +29,10 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
 from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
+from kingbus_node.jobs.changes.candidates.unfinished import unfinished_error
 from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.add import backup_or_source
@@ -45,6 +47,8 @@ from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, refuse_if_unjoinable, rejoin_server
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 _READY_TIMEOUT: Final = 60.0
@@ -58,7 +62,17 @@ _COMMITS_WAIT: Final = (
 
 @dataclass(frozen=True, slots=True)
 class AddCandidateRequest:
-    """`user`, `password_file` and `node_ca` are for the server's replication from the nodes."""
+    """The arguments of ``kingbus candidates add``.
+
+    :ivar fill: where an empty server gets its copy from
+    :ivar mode: the new ``source.failover.mode``, or None to keep it. `rejoin` is the same for
+        ``source.failover.rejoin``
+    :ivar replicas: further servers that turn GTIDs on with the source. `ignored_replicas` are the IDs of those that
+        need not
+    :ivar user: with `password_file` and `node_ca`, the login with which the server replicates from the nodes
+    :ivar replaces_data: ``--replace``, which deletes the data of a server that is no replica
+    :ivar reads_only: list the server as a read replica, which is never promoted
+    """
 
     server: Address
     fill: FillOptions
@@ -86,7 +100,7 @@ class CandidateFill:
 
 @dataclass(frozen=True, slots=True)
 class AddCandidateResult:
-    work_left: Sequence[str]
+    work_left: Sequence[Text]
     is_ready: bool = False  # the leader says that the server can be promoted
     protected_source: str | None = None
     rejoin: RejoinOutcome | None = None  # if the server had to be pointed at the cluster; a refusal ends the job
@@ -100,15 +114,17 @@ def add_candidate(context: JobContext, request: AddCandidateRequest) -> AddCandi
 
 
 class _Contents(Enum):
+    """What the server holds when the job begins, which decides the steps."""
+
     EMPTY = auto()
-    HALF_FILLED = auto()  # its accounts and tables tell nothing yet
-    DATA = auto()
+    HALF_FILLED = auto()  # an earlier fill was interrupted, so its accounts and tables tell nothing yet
+    DATA = auto()  # the cluster's data, as on a replica or a former source; it needs no fill
     PHYSICAL_COPY = auto()  # data that has yet to be attached and compared
     UNWANTED = auto()  # data that the user wants replaced
 
 
 class _Addition:
-    """One run of the job. Methods raise OperationError, ServerError, AdminError, ConfigError and OSError."""
+    """Makes one server a candidate. Methods raise OperationError, ServerError, AdminError, ConfigError and OSError."""
 
     def __init__(self, context: JobContext, request: AddCandidateRequest, deployment: Deployment) -> None:
         self._context = context
@@ -121,51 +137,98 @@ class _Addition:
         self._logins = read_logins(context, request.fill)
 
     def run(self) -> AddCandidateResult:
+        """Inspect the server, and take the steps that its contents need."""
         if self._request.reads_only:
             self._check_reads_only()
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
-        needs_fill = contents is not _Contents.DATA
-        keeps_data = contents is _Contents.PHYSICAL_COPY
-        fill: FillOptions | None = None
-        with self._replacing() if contents is _Contents.UNWANTED else contextlib.nullcontext() as replacement:
-            if keeps_data:
-                fill = replace(self._request.fill, donor=None, backup=None, archive=None, method="auto")
-            elif needs_fill:
-                fill = self._check_copy_early()
+        if contents is _Contents.DATA:
+            return self._add_with_data()
+        if self._context.dry_run:
+            return self._preview_with_fill(contents)
+        return self._add_with_fill(contents)
+
+    def _add_with_data(self) -> AddCandidateResult:
+        """Add a server that already has the cluster's data, but may replicate from elsewhere or not at all."""
+        prepared = self._prepare(lists_candidates=True, replaces_data=False)
+        if _is_unlisted(prepared):
+            return _stopped(prepared)
+        return self._put_into_effect(prepared, may_need_rejoin=True)
+
+    def _add_with_fill(self, contents: _Contents) -> AddCandidateResult:
+        """Make the server a replica with the cluster's data, and then add it."""
+        if contents is _Contents.PHYSICAL_COPY:
+            self._fill(self._options_without_copy(), keeps_data=True)
+        elif contents is _Contents.HALF_FILLED:
+            fill = self._check_copy_early() or self._choose_copy()
+            self._fill(fill, keeps_data=False)
+        elif (stopped := self._prepare_and_fill(is_replaced=contents is _Contents.UNWANTED)) is not None:
+            return stopped
+        # Even if it was prepared before: the fill has replaced the server's accounts with those of a copy.
+        prepared = self._prepare(lists_candidates=True, replaces_data=False)
+        if _is_unlisted(prepared):
+            return _stopped(prepared)
+        return self._put_into_effect(prepared, may_need_rejoin=False)
+
+    def _prepare_and_fill(self, *, is_replaced: bool) -> AddCandidateResult | None:
+        """Prepare the server without listing it, delete its data if it `is_replaced`, and fill it.
+
+        Return None once it is filled. If the DBA has to act first, return the job's result, and delete nothing.
+        """
+        with self._replacing() if is_replaced else contextlib.nullcontext() as replacement:
+            fill = self._check_copy_early()
             if replacement is not None:
                 replacement.confirm(self._context, self._request.fill)
-            if needs_fill and not self._context.dry_run:
-                if contents in (_Contents.EMPTY, _Contents.UNWANTED):
-                    first = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
-                    self._files.reread()
-                    if first.awaits or first.servers[1].has_work:
-                        return _stopped(first)
-                fill = fill or self._choose_copy()
+            prepared = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
+            self._files.reread()
+            if prepared.awaits or _candidate(prepared).has_work:
+                return _stopped(prepared)
+            if fill is None:
+                fill = self._choose_copy()
             if replacement is not None:
                 replacement.empty()
-        if fill is not None and not self._context.dry_run:
-            self._fill(fill, keeps_data=keeps_data)
-        # Also after a fill, which has replaced the server's accounts with those of a copy.
-        is_unfilled = needs_fill and self._context.dry_run
-        result = self._prepare(lists_candidates=True, replaces_data=is_unfilled and self._request.replaces_data)
-        if result.awaits or result.servers[1].option_lines:
-            return _stopped(result)
-        if is_unfilled:  # its script prepares the server only once
-            self._preview_fill(fill if replacement is None else None, keeps_data=keeps_data)
+        self._fill(fill, keeps_data=False)
+        return None
+
+    def _preview_with_fill(self, contents: _Contents) -> AddCandidateResult:
+        """Show the steps of `_add_with_fill` in a dry run, whose script prepares the server only once."""
+        fill: FillOptions | None = None
+        if contents is _Contents.PHYSICAL_COPY:
+            fill = self._options_without_copy()
+        elif contents is _Contents.UNWANTED:  # it keeps its data in a dry run, so its fill can only be named
+            with self._replacing() as replacement:
+                self._check_copy_early()
+                replacement.confirm(self._context, self._request.fill)
+                replacement.empty()
+        else:
+            fill = self._check_copy_early()
+        prepared = self._prepare(lists_candidates=True, replaces_data=self._request.replaces_data)
+        if _is_unlisted(prepared):
+            return _stopped(prepared)
+        if fill is None:
+            self._observer.step(f"Fill {self._server}, as {suggest('replicas add')} would once it is prepared")
+        else:
+            self._fill(fill, keeps_data=contents is _Contents.PHYSICAL_COPY)
+        return self._put_into_effect(prepared, may_need_rejoin=False)
+
+    def _put_into_effect(self, prepared: PrepareResult, *, may_need_rejoin: bool) -> AddCandidateResult:
+        """Give the nodes the files that list the server, and wait until the leader accepts it."""
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
         awaits_user = self._deployment.apply()
         if self._find_listed(self._await_leader()) is None and awaits_user:
             return AddCandidateResult([_AGAIN])
-        rejoin = None if needs_fill else self._rejoin()
+        rejoin = self._rejoin() if may_need_rejoin else None
         if rejoin is not None and rejoin.refusal is not None:
             return AddCandidateResult([], rejoin=rejoin)
-        left = list(result.work_left())
-        if self._context.dry_run or result.servers[1].has_work:
-            return AddCandidateResult(left, rejoin=rejoin)
-        is_reads_only = self._server in self._files.config.source.failover.read_replicas
-        return replace(self._await_reads(left) if is_reads_only else self._await_ready(left), rejoin=rejoin)
+        left = list(prepared.work_left())
+        if self._context.dry_run or _candidate(prepared).has_work:
+            result = AddCandidateResult(left)
+        elif self._server in self._files.config.source.failover.read_replicas:
+            result = self._await_reads(left)
+        else:
+            result = self._await_ready(left)
+        return replace(result, rejoin=rejoin)
 
     def _check_reads_only(self) -> None:
         if self._files.config.source.failover.mode == "off":
@@ -180,6 +243,7 @@ class _Addition:
 
     @contextlib.contextmanager
     def _session(self, job: Job, observer: Observer) -> Iterator[DbaSession]:
+        """Log in to the new server with the first login that works there, and release its lock afterwards."""
         with first_login():
             session = log_in(self._logins, self._server, observer, "--source-defaults-file", job)
         with contextlib.closing(session):
@@ -190,45 +254,55 @@ class _Addition:
                     session.value(f"SELECT RELEASE_LOCK('{PROVISION_LOCK}')")
 
     def _inspect(self) -> _Contents:
+        """Find out what the server holds, and refuse one that cannot become a candidate. This changes nothing."""
         cluster = read_cluster(self._client)
         if cluster.state.metadata.awaits_source:
-            raise OperationError(f"the cluster has no source yet. {self._client.archive().choices}", Reason.BUSY)
+            summary = Message("the cluster has no source yet. ", self._client.archive().choices)
+            raise OperationError(summary, Reason.BUSY)
         if self._server == cluster.source:  # `prepare` knows it under any other name
-            raise OperationError(
-                f"{self._server} is the source. Name a replica or an empty server as the candidate. If the source has "
-                "lost its data, run `kingbus source promote` first",
-                Reason.IN_USE,
+            advice = Message(
+                "Name a replica or an empty server as the candidate. If the source has lost its data, run ",
+                suggest("source promote"),
+                " first",
             )
+            raise OperationError(f"{self._server} is the source", Reason.IN_USE, advice=advice)
         with self._session(Job.INSPECT, self._observer) as session:
             command = unfinished_command(session)
-            if command is Command.ADD:
+            if command is Command.ADD:  # this job continues that fill
                 return _Contents.PHYSICAL_COPY if is_being_attached(session) else _Contents.HALF_FILLED
             if command is not None:
-                raise OperationError(
-                    f"`kingbus {command}` has not finished on {self._server}. Run that command again", Reason.UNFINISHED
-                )
+                raise unfinished_error(command, self._server, "Run that command again")
             channels = read_channels(session)
             if not channels and is_empty(session):
                 refuse_if_in_use(session, session.variables(), (), Use.FENCED)
                 return _Contents.EMPTY
-            if self._request.fill.gtid_position is not None and not replicates_from(session, cluster):
+            return self._inspect_data(session, cluster, channels)
+
+    def _inspect_data(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> _Contents:
+        """Continue `_inspect` for a server that has data or replication `channels`."""
+        replaces_data = self._request.replaces_data
+        if self._request.fill.gtid_position is not None and not replicates_from(session, cluster):
+            return _Contents.PHYSICAL_COPY  # the user has given the position of a restored backup
+        if not channels and replaces_data:
+            return _Contents.UNWANTED
+        if filtered := cluster.find_filtered(session):
+            raise OperationError(Message(f"{self._server} ", filtered.describe("Empty it first")), Reason.FILTERED)
+        if channels:
+            self._refuse_unpromotable(channels)
+        if session.dialect.flavor is cluster.flavor:  # `prepare` refuses the other
+            self._refuse_unjoinable(session, cluster, channels)
+            if not replaces_data and self._is_physical_copy(session, cluster, channels):
                 return _Contents.PHYSICAL_COPY
-            if not channels and self._request.replaces_data:
-                return _Contents.UNWANTED
-            if filtered := cluster.find_filtered(session):
-                raise OperationError(f"{self._server} {filtered.describe('Empty it first')}", Reason.FILTERED)
-            if channels:
-                self._refuse_unpromotable(channels)
-            if session.dialect.flavor is cluster.flavor:  # `prepare` refuses the other
-                self._refuse_unjoinable(session, cluster, channels)
-                if not self._request.replaces_data and self._is_physical_copy(session, cluster, channels):
-                    return _Contents.PHYSICAL_COPY
-            if self._request.replaces_data:
-                self._observer.note(f"{self._server} is a replica, so it keeps its data.")
-            return _Contents.DATA
+        if replaces_data:
+            self._observer.note(f"{self._server} is a replica, so it keeps its data.")
+        return _Contents.DATA
 
     def _is_physical_copy(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> bool:
-        """Return whether only its GTIDs speak for a server's data: it is no running replica, and is not managed."""
+        """Return whether the server seems to be restored from a physical backup, so that its data must be compared.
+
+        Such a server is no running replica, was never the source, is not managed, and has no errant transactions. Only
+        its GTIDs speak for its data, so a cluster without GTIDs knows no such copies.
+        """
         return not (
             cluster.by_position
             or any(one.receiving or one.applying for one in channels)
@@ -243,17 +317,18 @@ class _Addition:
             hint = ", or after mariadb-backup, give --gtid-position" if session.dialect.has_separate_position else ""
             raise OperationError(
                 f"{self._server} has data, in {', '.join(list_databases(session)[:3])}, but none of this cluster's "
-                f"transactions. Nothing was changed. Check its address{hint}. To delete that data, run "
-                f"{replace_command(self._server)}",
+                "transactions. Nothing was changed",
                 Reason.NOT_EMPTY,
+                advice=Message(f"Check its address{hint}. To delete that data, run ", replace_command(self._server)),
             )
         if cluster.by_position or replicates_from(session, cluster):
             return
-        if not cluster.errant_gtids(session, read_position(session)):
+        if not cluster.errant_gtids(session, read_position(session)):  # with errant ones, `_rejoin` leaves it alone
             refuse_if_unjoinable(session, cluster)
 
     @contextlib.contextmanager
     def _replacing(self) -> Iterator[Replacement]:
+        """Yield the replacement of the server's data, which keeps one connection from its checks to the deletion."""
         with self._session(Job.FILL, self._observer) as session:
             cluster = read_cluster(self._client)
             if session.dialect.flavor is not cluster.flavor:
@@ -274,6 +349,11 @@ class _Addition:
             )
 
     def _prepare(self, *, lists_candidates: bool, replaces_data: bool) -> PrepareResult:
+        """Run ``source prepare`` on the current source and the new server.
+
+        `lists_candidates`: also list the server in the cluster's files. `replaces_data`: treat it as empty, because its
+        data will be deleted.
+        """
         options = self._request
         with self._session(Job.INSPECT, self._observer) as session:
             own_login = session.login
@@ -308,10 +388,16 @@ class _Addition:
                 raise
             return None
 
+    def _options_without_copy(self) -> FillOptions:
+        """Return the options that attach the data which the server has, and so name no backup and no donor."""
+        return replace(self._request.fill, donor=None, backup=None, archive=None, method="auto")
+
     def _choose_copy(self) -> FillOptions:
+        """Return the options that fill the server: the user's, or else a usable backup, or else the source."""
         return backup_or_source(self._context, self._server, self._request.fill, self._check_fill)
 
     def _check_fill(self, fill: FillOptions) -> None:
+        """Raise OperationError if these options could not fill the server. The check runs where the fill will."""
         account = self._find_account()
         cluster = read_cluster(self._client, fill.nodes)
         if self._context.delegate(CandidateFill(fill, account, self._logins, only_checks=True)):
@@ -320,6 +406,7 @@ class _Addition:
             NewReplica(self._context, session, cluster, fill).check(account)
 
     def _fill(self, fill: FillOptions, *, keeps_data: bool) -> None:
+        """Make the server a replica, as ``replicas add`` does. On Kubernetes, the context delegates that to a pod."""
         account = self._find_account()
         cluster = read_cluster(self._client, fill.nodes)
         observer = self._observer
@@ -327,14 +414,9 @@ class _Addition:
             return
         with self._session(Job.FILL, observer) as session:
             report = NewReplica(self._context, session, cluster, fill).add(account)
-        for line in () if report is None or observer.dry_run else report.lines():
-            observer.note(line)
-
-    def _preview_fill(self, fill: FillOptions | None, *, keeps_data: bool) -> None:
-        if fill is None:
-            self._observer.step(f"Fill {self._server}, as `kingbus replicas add` would once it is prepared")
-        else:
-            self._fill(fill, keeps_data=keeps_data)
+        if report is not None and not observer.dry_run:
+            for line in report.lines():
+                observer.note(line)
 
     # A server with data
 
@@ -359,19 +441,20 @@ class _Addition:
                 return self._client.primary()
         return self._client.primary()
 
-    def _await_ready(self, left: Sequence[str]) -> AddCandidateResult:
-        """Wait for the leader's verdict. While work is `left`, the source need not be protected."""
+    def _await_ready(self, left: Sequence[Text]) -> AddCandidateResult:
+        """Wait until the leader could promote the server. While work is `left`, the source need not be protected."""
         self._observer.step(f"Wait until {self._server} can be promoted")
-        problems: list[str] = []
+        problems: list[Text] = []
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             primary = self._await_leader()
             if not (problems := self._problems(primary, expects_protection=not left)):
                 return AddCandidateResult(left, is_ready=True, protected_source=None if left else primary.server)
             if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):
-                break
+                break  # no wait removes errant transactions
         return AddCandidateResult([*left, *problems])
 
-    def _await_reads(self, left: Sequence[str]) -> AddCandidateResult:
+    def _await_reads(self, left: Sequence[Text]) -> AddCandidateResult:
+        """Wait until the leader routes reads to the server. If it does not in time, add why to the work `left`."""
         self._observer.step(f"Wait until {self._server} takes reads")
         obstacle = ""
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
@@ -380,23 +463,37 @@ class _Addition:
                     if one.takes_reads:
                         return AddCandidateResult(left, takes_reads=True)
                     obstacle = one.read_obstacle
-        problem = f"{self._server} is listed, but {obstacle or 'takes no reads yet'}. See `kingbus status`."
+        problem = Message(
+            f"{self._server} is listed, but {obstacle or 'takes no reads yet'}. See ", suggest("status"), "."
+        )
         return AddCandidateResult([*left, problem])
 
     def _find_listed(self, primary: Primary) -> Candidate | None:
         return next((one for one in primary.candidates if one.server == str(self._server)), None)
 
-    def _problems(self, primary: Primary, *, expects_protection: bool) -> list[str]:
+    def _problems(self, primary: Primary, *, expects_protection: bool) -> list[Text]:
+        """Return why the server cannot be promoted, or else, with `expects_protection`, why the source lacks that."""
         name = self._server
         if (listed := self._find_listed(primary)) is None:
-            return [f"The leader does not list {name} yet. See `kingbus status`."]
+            return [Message(f"The leader does not list {name} yet. See ", suggest("status"), ".")]
         if not listed.able:
             return [f"{name} is listed, but {reason}." for reason in listed.reasons]
         reasons = primary.protected.reasons if expects_protection else ()
         return [f"{name} can be promoted, but {primary.server} is not protected: {reason}." for reason in reasons]
 
 
+def _candidate(prepared: PrepareResult) -> ServerPlan:
+    """Return the plan of the new server, which follows that of the source."""
+    return prepared.servers[1]
+
+
+def _is_unlisted(prepared: PrepareResult) -> bool:
+    """Return whether the server cannot be listed yet: failover lacks a prerequisite, or the server needs a restart."""
+    return prepared.awaits is not None or bool(_candidate(prepared).option_lines)
+
+
 def _stopped(result: PrepareResult) -> AddCandidateResult:
+    """Return the result of a run that ends early, with the work that the DBA must do before the next one."""
     if result.awaits:
         return AddCandidateResult(list(result.work_left()))
     # The source's own lines would shut its applications out, as long as no cluster manages it.

@@ -17,6 +17,7 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.markers import replace_command
+from kingbus_node.jobs.changes.candidates.unfinished import unfinished_error
 from kingbus_node.jobs.changes.node_accounts import set_up_node_accounts
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.add import AddReplicaResult, backup_or_source
@@ -29,6 +30,7 @@ from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,9 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
 
 
 def _verifying_login(request: FillRequest) -> Login:
+    """Return the administrator's login, with the nodes' TLS settings. Refuse a server that is unlisted, or whose
+    identity those settings cannot verify.
+    """
     settings = request.settings.for_listed_servers()
     files = request.login
     if request.server not in settings.servers:
@@ -88,11 +93,11 @@ def _refuse_data(session: DbaSession) -> None:
     if command is Command.ADD and not is_being_attached(session):
         return
     if command is not None:
-        raise OperationError(f"`kingbus {command}` has not finished on {name}. Run it again", Reason.UNFINISHED)
+        raise unfinished_error(command, name, "Run it again")
     if not is_empty(session):
         raise OperationError(
-            f"{name} has data, in {list_some(list_databases(session), 3)}, so it was not changed. To replace that "
-            f"data, run {replace_command(name)}",
+            f"{name} has data, in {list_some(list_databases(session), 3)}, so it was not changed",
             Reason.NOT_EMPTY,
+            advice=Message("To replace that data, run ", replace_command(name)),
         )
     refuse_if_in_use(session, session.variables(), (), Use.FENCED)

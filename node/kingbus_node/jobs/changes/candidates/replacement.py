@@ -20,6 +20,8 @@ from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import refuse_source
 from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 def has_cluster_history(session: DbaSession, cluster: ClusterView) -> bool:
@@ -34,7 +36,10 @@ def has_cluster_history(session: DbaSession, cluster: ClusterView) -> bool:
 
 
 class Replacement:
-    """A server with data that replicates from nobody. Methods raise OperationError, ServerError and AdminError."""
+    """Deletes the data of a server that replicates from nobody. Call `confirm`, and then `empty`.
+
+    Methods raise OperationError, ServerError and AdminError.
+    """
 
     def __init__(self, session: DbaSession, cluster: ClusterView) -> None:
         """Refuse a server that must not be emptied."""
@@ -45,24 +50,29 @@ class Replacement:
         self._listed = self._describe()
 
     def _check(self) -> None:
+        """Refuse if the cluster may need the server's data, if it is in use, or if it has errant transactions."""
         session = self._session
         cluster = self._cluster
         cluster.refresh()
         if cluster.state.metadata.promotion is not None or cluster.client.status().source.state != "connected":
             raise OperationError(
-                f"the cluster has no working source, so it may need the data of {self._name}. See `kingbus status`",
+                f"the cluster has no working source, so it may need the data of {self._name}",
                 Reason.BUSY,
+                advice=Message("See ", suggest("status")),
             )
         refuse_source(session, session.variables(), cluster)
         refuse_if_in_use(session, session.variables(), [cluster.source], Use.FENCED)
         if has_cluster_history(session, cluster) and (errant := cluster.errant_gtids(session, read_position(session))):
             raise OperationError(
-                f"{self._name} has this cluster's data, and transactions that the cluster lacks: {errant}. Run "
-                f"{cluster.rebuild_command(self._name)}, which first saves them, or tells you how to",
+                f"{self._name} has this cluster's data, and transactions that the cluster lacks: {errant}",
                 Reason.POSITION,
+                advice=Message(
+                    "Run ", cluster.rebuild_command(self._name), ", which first saves them, or tells you how to"
+                ),
             )
 
     def _describe(self) -> list[str]:
+        """Return a line for each database and for the binlogs. A write to the server changes these lines."""
         session = self._session
         rows = session.query("SELECT TABLE_SCHEMA, COUNT(*) FROM information_schema.TABLES GROUP BY 1")
         tables = {row[0]: row[1] for row in rows}
@@ -85,6 +95,7 @@ class Replacement:
             )
 
     def empty(self) -> None:
+        """Check the server again, and delete its data, unless it was written to since its data was listed."""
         session = self._session
         session.lock_for_changes()  # from now on, it is not promoted
         self._check()

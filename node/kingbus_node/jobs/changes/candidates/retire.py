@@ -25,6 +25,7 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 
@@ -44,67 +45,113 @@ class RetireCandidateResult:
 def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> RetireCandidateResult:
     """Remove a server from failover. Raises OperationError, ServerError, AdminError, ConfigError and OSError."""
     with context.cluster.change(context.client, context.observer) as deployment:
-        return _retire(context, request.server, deployment)
+        return _Retirement(context, request.server, deployment).run()
 
 
-def _retire(context: JobContext, server: Address, deployment: Deployment) -> RetireCandidateResult:
-    client = context.client
-    observer = context.observer
-    files = deployment.files
-    settings = files.config.source
-    login = context.login
-    is_on = settings.failover.mode != "off"
-    if not is_on and server not in settings.failover.candidates:  # `failover off` leaves a server that is away listed
-        raise OperationError(
-            "the cluster has no failover, and so no candidates to retire. To remove an ordinary replica, disconnect "
-            "it and run `kingbus replicas forget ID`"
-        )
-    polled = _check_role(client, server)
-    is_listed = server in settings.servers or polled is not None
-    users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
-    with contextlib.ExitStack() as stack:
-        session = _log_in(server, login, observer, must_answer=polled is not None and polled.door is not None)
-        cluster = read_running_cluster(client)
-        is_alias = False
-        if session is not None:
-            stack.callback(session.close)
-            if read_identity(session).name == cluster.view.source_identity.name:
+class _Retirement:
+    """Takes one server out of failover. Its `session` is None if it is unreachable, or must not be touched."""
+
+    def __init__(self, context: JobContext, server: Address, deployment: Deployment) -> None:
+        self._client = context.client
+        self._observer = context.observer
+        self._server = server
+        self._deployment = deployment
+        self._files = deployment.files
+        self._settings = deployment.files.config.source  # as they are before this run
+        self._login = context.login
+
+    def run(self) -> RetireCandidateResult:
+        """Close the server to writes, remove it from the settings, and release what the cluster keeps for it."""
+        server = self._server
+        settings = self._settings
+        self._refuse_without_failover()
+        polled = _check_role(self._client, server)
+        is_listed = server in settings.servers or polled is not None
+        leader_reaches_it = polled is not None and polled.door is not None
+        users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
+        with contextlib.ExitStack() as stack:
+            session = _log_in(server, self._login, self._observer, must_answer=leader_reaches_it)
+            cluster = read_running_cluster(self._client)
+            is_alias = False
+            if session is not None:
+                stack.callback(session.close)
+                is_alias = read_identity(session).name == cluster.view.source_identity.name
+            if is_alias:
                 if not is_listed:
                     raise _is_source(server)
-                session, is_alias = None, True  # only another name of the source, which must not be touched
+                session = None  # the settings list another name of the source, which must not be touched
             elif is_listed:
-                session.lock_for_changes()  # from now on, it is not promoted
-                _check_role(client, server)
-                retired_server.close(session, cluster.view, users)
-        elif is_listed:
-            _warn_if_open(server, cluster, observer)
-        if server in settings.servers:
-            observer.step(f"Remove {server} from the cluster's settings")
-            files.change_source(lambda section: retired_server.remove_server(section, server, cluster.view.source))
-        # It has named the nodes that the user must restart.
-        if deployment.apply() and _check_role(client, server) is not None:
-            return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
-        if (cluster := read_running_cluster(client)).view.source == server:
+                self._close_to_writes(session, cluster, users)
+            if not self._unlist(cluster.view.source):
+                return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
+            cluster = read_running_cluster(self._client)
+            self._refuse_if_promoted(cluster)
+            is_replica = self._release(session, cluster)
+            if session is not None or (is_listed and not is_alias):
+                for note in retired_server.describe_leftovers(server, session, users, self._files.directory):
+                    self._observer.note(note)
+        return RetireCandidateResult(is_listed, is_replica, self._remaining_candidates(cluster.view.source))
+
+    def _refuse_without_failover(self) -> None:
+        """Refuse if failover is off, unless the server is still listed: ``failover off`` leaves one that is away."""
+        failover = self._settings.failover
+        if failover.mode == "off" and self._server not in failover.candidates:
             raise OperationError(
-                f"{server} has become the source meanwhile. To finish retiring it, promote another server with "
-                "`kingbus source promote`"
+                "the cluster has no failover, and so no candidates to retire",
+                advice=Message(
+                    "To remove an ordinary replica, disconnect it and run ", suggest("replicas forget", "ID")
+                ),
             )
-        is_replica = session is not None and retired_server.is_replica(session, cluster.view)
-        if session is not None and is_replica:
+
+    def _close_to_writes(self, session: DbaSession | None, cluster: RunningCluster, users: Sequence[str]) -> None:
+        """Keep applications from writing to the server. If it is unreachable, warn if they could once it returns."""
+        if session is None:
+            _warn_if_open(self._server, cluster, self._observer)
+            return
+        session.lock_for_changes()  # from now on, it is not promoted
+        _check_role(self._client, self._server)
+        retired_server.close(session, cluster.view, users)
+
+    def _unlist(self, source: Address) -> bool:
+        """Remove the server from the nodes' settings. Return False if they watch it until the user restarts them."""
+        server = self._server
+        if server in self._settings.servers:
+            self._observer.step(f"Remove {server} from the cluster's settings")
+            self._files.change_source(lambda section: retired_server.remove_server(section, server, source))
+        awaits_user = self._deployment.apply()  # it names the nodes that the user must restart
+        return not awaits_user or _check_role(self._client, server) is None
+
+    def _refuse_if_promoted(self, cluster: RunningCluster) -> None:
+        if cluster.view.source == self._server:
+            raise OperationError(
+                f"{self._server} has become the source meanwhile",
+                advice=Message("To finish retiring it, promote another server with ", suggest("source promote")),
+            )
+
+    def _release(self, session: DbaSession | None, cluster: RunningCluster) -> bool:
+        """Return whether the server remains a replica. If so, let it start unfenced; if not, keep no binlogs for it."""
+        if session is not None and retired_server.is_replica(session, cluster.view):
             retired_server.release_replica(session)
-        else:
-            _release_binlogs(client, server, session, cluster, observer)
-        if session is not None or (is_listed and not is_alias):
-            for note in retired_server.describe_leftovers(server, session, users, files.directory):
-                observer.note(note)
-    left = files.config.source
-    others = [one for one in left.servers if one not in (cluster.view.source, *left.failover.read_replicas)]
-    if is_on and not others:
-        observer.note(
-            f"Warning: no candidate is left, so {cluster.view.source} is not protected, and its commits still wait for "
-            "the cluster. Run `kingbus candidates add`, or `kingbus failover off`."
-        )
-    return RetireCandidateResult(is_listed, is_replica, others)
+            return True
+        _release_binlogs(self._client, self._server, session, cluster, self._observer)
+        return False
+
+    def _remaining_candidates(self, source: Address) -> list[Address]:
+        """Return the servers that can still replace the source, and warn if failover is on without any."""
+        settings = self._files.config.source
+        candidates = [one for one in settings.servers if one not in (source, *settings.failover.read_replicas)]
+        if self._settings.failover.mode != "off" and not candidates:
+            self._observer.note(
+                Message(
+                    f"Warning: no candidate is left, so {source} is not protected, and its commits still wait for "
+                    "the cluster. Run ",
+                    suggest("candidates add"),
+                    ", or ",
+                    suggest("failover off"),
+                    ".",
+                )
+            )
+        return candidates
 
 
 def _check_role(client: AdminClient, server: Address) -> Candidate | None:
@@ -115,17 +162,21 @@ def _check_role(client: AdminClient, server: Address) -> Candidate | None:
         raise _is_source(server)
     if primary.promotion:
         raise OperationError(f"a promotion is running ({primary.promotion}). Wait for it", Reason.BUSY)
-    if primary.open is None and [one.server for one in primary.candidates if one.able] == [str(server)]:
+    is_source_unreachable = primary.open is None
+    promotable = [one.server for one in primary.candidates if one.able]
+    if is_source_unreachable and promotable == [str(server)]:
         raise OperationError(
             f"the source {source} is unreachable, and only {server} can replace it, so that candidate cannot be "
-            "retired now. See `kingbus status`",
+            "retired now",
             Reason.IN_USE,
+            advice=Message("See ", suggest("status")),
         )
     return next((one for one in primary.candidates if one.server == str(server)), None)
 
 
 def _is_source(server: Address) -> OperationError:
-    return OperationError(f"{server} is the source. Run `kingbus source promote` first", Reason.IN_USE)
+    advice = Message("Run ", suggest("source promote"), " first")
+    return OperationError(f"{server} is the source", Reason.IN_USE, advice=advice)
 
 
 def _log_in(server: Address, login: Login, observer: Observer, *, must_answer: bool) -> DbaSession | None:
@@ -136,11 +187,12 @@ def _log_in(server: Address, login: Login, observer: Observer, *, must_answer: b
     except OperationError as error:
         if must_answer or error.reason is not Reason.LOGIN:
             raise
-        observer.note(f"{server} is left as it is: {error.__cause__}.")
+        observer.note(Message(f"{server} is left as it is: ", error.__cause__, "."))
         return None
 
 
 def _warn_if_open(server: Address, cluster: RunningCluster, observer: Observer) -> None:
+    """Say whether an unreachable former source would take writes if it returned. Say nothing of other servers."""
     metadata = cluster.view.state.metadata
     if str(server) not in (known.address for known in metadata.known_sources.values()):
         return
@@ -159,14 +211,17 @@ def _release_binlogs(
     """Forget the replica that the server once was. Without a session, it is known as a source or by its address."""
     known = cluster.view.state.metadata.known_sources.values()
     keys = [one.identity for one in known if one.address == str(server)]
-    keys += [] if session is None else [read_identity(session).key]
+    if session is not None:
+        keys.append(read_identity(session).key)
+    # A reader's ID is its UUID, or for MariaDB "server-" and its server_id.
     ids = {key.removeprefix("uuid:").replace("server_id:", "server-") for key in keys}
     addresses = resolve(server)
     for reader in cluster.readers:
         if reader.id not in ids and (Address.parse(reader.host).host, reader.report_port) not in addresses:
             continue
         if reader.connected:
-            observer.note(f"The nodes still count it as connected. Later, run {suggest('replicas forget', reader.id)}.")
+            forget = suggest("replicas forget", reader.id)
+            observer.note(Message("The nodes still count it as connected. Later, run ", forget, "."))
             continue
         observer.step(f"Keep no more binlogs for the replica {reader.id}")
         if not observer.dry_run:

@@ -24,6 +24,7 @@ def remove_server(section: Document, server: Address, source: Address) -> None:
     """Take a server out of a configuration's section ``source``, whose endpoints must not become empty."""
 
     def without(names: object, *addresses: Address) -> list[str]:
+        """Return the other servers of a setting, which is a list, or a text with commas or spaces."""
         listed = names if isinstance(names, list) else str(names or "").replace(",", " ").split()
         return [name for name in listed if Address.parse(str(name), MYSQL_PORT) not in addresses]
 
@@ -43,7 +44,11 @@ def is_replica(session: DbaSession, cluster: ClusterView) -> bool:
 
 
 def close(session: DbaSession, cluster: ClusterView, accounts: Collection[str]) -> None:
-    """Keep writes away from a server that the leader is about to stop watching. `accounts`: those of the nodes."""
+    """Keep writes away from a server that the leader is about to stop watching.
+
+    A replica becomes read-only, and a former source that is no replica is fenced. Any other server stays as it is.
+    `accounts` are those of the nodes.
+    """
     observer = session.observer
     name = session.address
     metadata = cluster.state.metadata

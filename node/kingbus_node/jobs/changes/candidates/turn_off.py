@@ -8,7 +8,7 @@ continues after a kill, and finishes a server that was away.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -32,6 +32,7 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 _AGAIN: Final = "Then run this command again."
@@ -43,7 +44,7 @@ _DRAIN_HOOK: Final = "If the servers have the shutdown hook that drains them, su
 class TurnOffResult:
     source: Address
     was_on: bool  # or an earlier run, or an edit, had left work
-    work_left: Sequence[str] = ()
+    work_left: Sequence[Text] = ()
 
 
 def turn_failover_off(context: JobContext) -> TurnOffResult:
@@ -55,6 +56,8 @@ def turn_failover_off(context: JobContext) -> TurnOffResult:
 
 
 class _TurningOff:
+    """Turns failover off in the nodes' settings and on the servers. `stack` closes the sessions that it opens."""
+
     def __init__(self, context: JobContext, deployment: Deployment, stack: contextlib.ExitStack) -> None:
         self._context = context
         self._client = context.client
@@ -66,56 +69,62 @@ class _TurningOff:
         self._source = self._cluster.source
 
     def run(self) -> TurnOffResult:
+        """Take the steps that are still missing, also after a kill, or after an edit has turned failover off."""
         settings = self._files.config.source
         source = self._source
         failover = settings.failover
         is_on = failover.mode != "off" or self._cluster.has_failover
         self._check_cluster()
         with naming(source):
-            session = self._log_in(source)
-            if read_identity(session).name != self._cluster.source_identity.name:
-                raise OperationError(
-                    f"{source} is not the server that was the source: its server_uuid or server_id differs. See "
-                    "`kingbus status`"
-                )
+            session = self._log_in_to_source()
             if not (is_on or failover.candidates or failover.admin_user_file or self._has_leftovers(session)):
                 return TurnOffResult(source, was_on=False)
         others = [server for server in settings.servers if server != source]
         sessions, away = self._reach(others)
         was_on = is_on or bool(others) or self._has_leftovers(session)
-        question = f"Turn failover off? Commits may then exist only on {source}, and nothing replaces it if it fails."
-        if is_on and not self._context.confirm(question):
-            raise OperationError("failover is still on. To turn it off without a confirmation prompt, add --yes")
+        if is_on:
+            self._confirm()
 
-        users = {read_user(settings), read_user(admin_settings(settings))}
-        for server, other in sessions.items():
-            with naming(server):
-                other.lock_for_changes()  # from now on, it is not promoted
-        self._check_cluster()
-        for server, other in sessions.items():
-            with naming(server):
-                retired_server.close(other, self._cluster, users)
+        self._close_to_writes(sessions, {read_user(settings), read_user(admin_settings(settings))})
         if is_on and not self._stop_managing(others):
             return TurnOffResult(source, was_on, [_AGAIN])
         with naming(source):
-            # A MariaDB shows no sign that outlasts the nodes' settings.
-            is_due = is_on or self._has_leftovers(session) or not session.dialect.has_set_persist
-            left = list(self._restore_source(session, was_on=was_on)) if is_due else []
+            left = self._restore_source(session, is_on=is_on, was_on=was_on)
             restore_parallel_apply(session)
-            waits = session.after_changes(lambda: read_semi_sync(session).is_enabled, assumed=False)
-        for server, other in sessions.items():
-            with naming(server):
-                left += self._restore_other(other)
-                restore_parallel_apply(other)
-        self._forget(list(away), keeps_semi_sync=waits)
+            has_semi_sync = session.after_changes(lambda: read_semi_sync(session).is_enabled, assumed=False)
+        left += self._restore_others(sessions)
+        self._forget(list(away), keeps_semi_sync=has_semi_sync)
         if was_on:
             self._observer.note(_DRAIN_HOOK)
-        for server, why in away.items():
-            left.append(
-                f"{server} keeps its settings for failover, and starts fenced: {why}. Run this command again when it "
-                f"is back, or {suggest('candidates retire', server)}."
-            )
+        left += [_describe_absent(server, why) for server, why in away.items()]
         return TurnOffResult(source, was_on, left)
+
+    def _log_in_to_source(self) -> DbaSession:
+        """Log in to the source, and refuse another server that has taken its address."""
+        session = self._log_in(self._source)
+        if read_identity(session).name != self._cluster.source_identity.name:
+            raise OperationError(
+                f"{self._source} is not the server that was the source: its server_uuid or server_id differs",
+                advice=Message("See ", suggest("status")),
+            )
+        return session
+
+    def _confirm(self) -> None:
+        question = (
+            f"Turn failover off? Commits may then exist only on {self._source}, and nothing replaces it if it fails."
+        )
+        if not self._context.confirm(question):
+            raise OperationError("failover is still on. To turn it off without a confirmation prompt, add --yes")
+
+    def _close_to_writes(self, sessions: Mapping[Address, DbaSession], node_users: Collection[str]) -> None:
+        """Keep writes away from the servers other than the source, which the leader is about to stop watching."""
+        for server, session in sessions.items():
+            with naming(server):
+                session.lock_for_changes()  # from now on, it is not promoted
+        self._check_cluster()  # a promotion may have begun before the locks were taken
+        for server, session in sessions.items():
+            with naming(server):
+                retired_server.close(session, self._cluster, node_users)
 
     def _check_cluster(self) -> None:
         """Refuse while only failover could make a server writable."""
@@ -125,8 +134,9 @@ class _TurningOff:
         if self._cluster.has_failover and not primary.open:
             raise OperationError(
                 f"the source {self._source} takes no writes, and with failover off Kingbus could not make it writable "
-                "again. Fix the source first: see `kingbus status`",
+                "again",
                 Reason.IN_USE,
+                advice=Message("Fix the source first: see ", suggest("status")),
             )
 
     def _log_in(self, server: Address) -> DbaSession:
@@ -134,10 +144,10 @@ class _TurningOff:
             session = DbaSession(self._context.login, server, self._observer, job=Job.PREPARE)
         return self._stack.enter_context(contextlib.closing(session))
 
-    def _reach(self, servers: Sequence[Address]) -> tuple[Mapping[Address, DbaSession], Mapping[Address, str]]:
+    def _reach(self, servers: Sequence[Address]) -> tuple[Mapping[Address, DbaSession], Mapping[Address, Text]]:
         """Return the sessions, except with other names of the source, and why the remaining servers have none."""
         sessions = {}
-        away = {}
+        away: dict[Address, Text] = {}
         for server in servers:
             try:
                 with naming(server):
@@ -149,7 +159,7 @@ class _TurningOff:
             except OperationError as error:
                 if error.reason is not Reason.LOGIN:
                     raise
-                away[server] = str(error.__cause__)
+                away[server] = Message(error.__cause__)
         return sessions, away
 
     def _has_leftovers(self, source: DbaSession) -> bool:
@@ -158,7 +168,11 @@ class _TurningOff:
         return has_script or set(_FENCE) <= read_persisted(source).keys()
 
     def _stop_managing(self, others: Sequence[Address]) -> bool:
-        """Return whether no node manages the servers any more. Otherwise the nodes to restart have been named."""
+        """Set the nodes' failover mode to off, and return whether all of them have it. If not, the nodes that the user
+        must restart have been named.
+
+        The `others` stay listed as candidates until they have their own settings back.
+        """
 
         def edit(section: Document) -> None:
             section["endpoints"] = [str(self._source)]
@@ -172,16 +186,41 @@ class _TurningOff:
         self._check_cluster()
         return all(client.status(local=True).failover == "off" for client in self._deployment.clients().values())
 
-    def _restore_source(self, session: DbaSession, *, was_on: bool) -> Iterator[str]:
+    def _restore_source(self, session: DbaSession, *, is_on: bool, was_on: bool) -> list[Text]:
+        """Give the source its own settings back, and let it start unfenced. Return the work that is left to the DBA.
+
+        `is_on`: failover was on when this run began. `was_on`: it was, or it had left settings or servers behind.
+        """
         persists = session.dialect.has_set_persist
-        self._restore_settings(session, *(f"RESET PERSIST IF EXISTS {name}" for name in _FENCE if persists))
+        # A MariaDB shows no sign that outlasts the nodes' settings, so it is always restored.
+        if not (is_on or self._has_leftovers(session)) and persists:
+            return []
+        unfencing = [f"RESET PERSIST IF EXISTS {name}" for name in _FENCE] if persists else []
+        self._restore_settings(session, *unfencing)
+        left: list[Text] = []
         if was_on and not persists:
-            yield f"Remove the lines for failover from my.cnf on {session.address}, or it starts fenced and read-only."
-            yield "Keep those for the binlog and the server_id."
+            left += [
+                f"Remove the lines for failover from my.cnf on {session.address}, or it starts fenced and read-only.",
+                "Keep those for the binlog and the server_id.",
+            ]
         if read_access(session).mode is not AccessMode.READ_WRITE:
-            yield f"{session.address} takes no writes: see docs/tasks/take-writes-without-the-cluster.md."
+            left.append(f"{session.address} takes no writes: see docs/tasks/take-writes-without-the-cluster.md.")
+        return left
+
+    def _restore_others(self, sessions: Mapping[Address, DbaSession]) -> list[str]:
+        """Give the other servers their own settings back. Return the work that is left to the DBA."""
+        left: list[str] = []
+        for server, session in sessions.items():
+            with naming(server):
+                left += self._restore_other(session)
+                restore_parallel_apply(session)
+        return left
 
     def _restore_other(self, session: DbaSession) -> Iterator[str]:
+        """Restore a replica, so that it admits readers, and yield the work that is left to the DBA.
+
+        Any other server keeps its fence, and so does a former source with errant transactions.
+        """
         name = session.address
         cluster = self._cluster
         was_source = cluster.was_source(read_identity(session))
@@ -198,6 +237,10 @@ class _TurningOff:
             yield f"Remove the lines for failover from my.cnf on {name}, or it starts fenced. Keep read_only too."
 
     def _restore_settings(self, session: DbaSession, *last: str) -> None:
+        """Run the script that ``source prepare`` has saved for the server, and then the statements `last`.
+
+        Without a script, only semi-sync is turned off.
+        """
         script = self._context.cluster.path / failover_off.file_name(session.address)
         if script.exists():
             self._observer.step(f"Give {session.address} the settings that {script} has saved")
@@ -209,6 +252,11 @@ class _TurningOff:
         session.run(*statements, *last)
 
     def _forget(self, away: Sequence[Address], *, keeps_semi_sync: bool) -> None:
+        """Remove failover from the cluster's settings. The servers that are `away` stay listed, for a later run.
+
+        `keeps_semi_sync`: the source's own settings have semi-sync on, so the nodes go on acknowledging.
+        """
+
         def edit(section: Document) -> None:
             section["endpoints"] = [str(self._source)]
             if away:
@@ -225,3 +273,13 @@ class _TurningOff:
         self._deployment.apply()
         if not (keeps_semi_sync or self._observer.dry_run):
             self._client.set_source({"semi_sync": False})  # a node's file only seeds this setting
+
+
+def _describe_absent(server: Address, why: Text) -> Message:
+    return Message(
+        f"{server} keeps its settings for failover, and starts fenced: ",
+        why,
+        ". Run this command again when it is back, or ",
+        suggest("candidates retire", server),
+        ".",
+    )

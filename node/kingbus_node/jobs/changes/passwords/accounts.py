@@ -31,6 +31,8 @@ from kingbus_node.dbserver.facts.credentials import Credentials, read_credential
 from kingbus_node.jobs.changes.prepare.account_log import LOGGED, UNLOGGED, AccountLog
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 REPLICATION_TIMEOUT: Final = 60.0
 """Seconds that a change may take to reach a server that replicates."""
@@ -40,6 +42,7 @@ _POLICY_ERRORS: Final = (1819, 3638)  # ER_NOT_VALID_PASSWORD, ER_CREDENTIALS_CO
 _TRIAL_ACCOUNT: Final = "kingbus_password_check@localhost"
 
 _Statements = Callable[[Executor, Credentials, bytes, bytes], list[str]]
+"""Returns the statements for one account on a server, given the old and the new password."""
 
 
 class PasswordRejectedError(OperationError):
@@ -64,9 +67,11 @@ class AccountChange:
                 raise OperationError(f"{source.address} is too old: change the password of {self.user} by hand")
             if not self._accounts(source):
                 raise OperationError(
-                    f"{source.address} has no account {self.user} with the password that the cluster's files hold. If "
-                    "it was changed by hand, write it into its file, and run `kingbus config apply`",
+                    f"{source.address} has no account {self.user} with the password that the cluster's files hold",
                     Reason.ACCOUNT,
+                    advice=Message(
+                        "If it was changed by hand, write it into its file, and run ", suggest("config apply")
+                    ),
                 )
             is_logged = self._is_logged()
             if insists_on_text(source.variables):
@@ -103,6 +108,7 @@ class AccountChange:
         self._change(f"Add a new password for {self.user}", add_password, self._lacks_new)
 
     def discard_old(self) -> None:
+        """Make each server accept only the new password."""
         self._change(f"Discard the old password of {self.user}", discard_password, self._has_old)
 
     def _lacks_new(self, account: Credentials) -> bool:
@@ -112,6 +118,7 @@ class AccountChange:
         return account.method_for(self.old) is not None
 
     def _change(self, step: str, statements: _Statements, is_due: Callable[[Credentials], bool]) -> None:
+        """Run the `statements` for each account that `is_due` on each server, the source first, under this `step`."""
         source = self.servers[0]
         with naming(source.address):
             is_logged = self._is_logged()
@@ -128,6 +135,10 @@ class AccountChange:
         *,
         is_logged: bool,
     ) -> None:
+        """Change the accounts that are still due on one server, and prove the passwords there.
+
+        If the change `is_logged`, a replica gets it from the source, and only its other accounts are changed directly.
+        """
         session = server.session
         source = self.servers[0]
 
@@ -135,14 +146,7 @@ class AccountChange:
             return list(filter(is_due, self._accounts(server)))
 
         if is_logged and server is not source and self._replicates(server):
-            shared = {account.host for account in self._accounts(source)}
-            if not session.wait_for_changes(lambda: all(one.host not in shared for one in due()), REPLICATION_TIMEOUT):
-                raise OperationError(
-                    f"{server.address} has not applied the change of {self.user} within {REPLICATION_TIMEOUT:.0f} s. "
-                    "Logins work as before. Run the same command again when it has caught up",
-                    Reason.REPLICATION,
-                )
-            accounts = [account for account in due() if account.host not in shared]
+            accounts = self._await_replication(server, due)
         else:
             accounts = due()
         if batch := [line for account in accounts for line in statements(session, account, self.old, self.new)]:
@@ -153,7 +157,26 @@ class AccountChange:
                 raise OperationError(f"{server.address} has not changed the account {self.user}: see its error log")
         session.after_changes(lambda: self._log_in(server))
 
+    def _await_replication(self, server: ServerPlan, due: Callable[[], list[Credentials]]) -> list[Credentials]:
+        """Wait until a replica has applied the source's change. Return its `due` accounts that the source lacks."""
+        source_hosts = {account.host for account in self._accounts(self.servers[0])}
+
+        def has_arrived() -> bool:
+            return all(account.host not in source_hosts for account in due())
+
+        if not server.session.wait_for_changes(has_arrived, REPLICATION_TIMEOUT):
+            raise OperationError(
+                f"{server.address} has not applied the change of {self.user} within {REPLICATION_TIMEOUT:.0f} s. "
+                "Logins work as before. Run the same command again when it has caught up",
+                Reason.REPLICATION,
+            )
+        return [account for account in due() if account.host not in source_hosts]
+
     def _run(self, server: ServerPlan, statements: Sequence[str], *, is_direct: bool, is_new: bool) -> None:
+        """Run the statements on a server: outside its binlog if `is_direct`. `is_new`: they add the new password.
+
+        Raises PasswordRejectedError if the source's policy refuses that password before any account has it.
+        """
         session = server.session
         is_strict = insists_on_text(server.variables)
         statements = allowing_hashes(server.variables, statements)
@@ -169,12 +192,12 @@ class AccountChange:
             else:
                 session.run(*statements)  # a server that was demoted meanwhile must refuse this
         except (QueryError, Refused) as error:
-            if is_strict:
+            if is_strict:  # the batch may have ended while the validation was turned off
                 session.run(SET_STRICT.format("ON"))
             is_unused = server is self.servers[0] and all(map(self._lacks_new, self._accounts(server)))
             if error.code in _POLICY_ERRORS and is_unused:
-                text = f"{server.address} refuses the new password of {self.user}, so it keeps the old one: {error}"
-                raise PasswordRejectedError(text, Reason.ACCOUNT) from error
+                summary = f"{server.address} refuses the new password of {self.user}, so it keeps the old one"
+                raise PasswordRejectedError(summary, Reason.ACCOUNT, cause=error) from error
             raise
 
     def _log_in(self, server: ServerPlan) -> None:
@@ -207,6 +230,11 @@ class AccountChange:
         return [one for one in found if one.host in hosts and any(method.is_password for method in one.methods)]
 
     def _is_logged(self) -> bool:
+        """Return whether the change goes through the source's binlog.
+
+        If the source cannot log it, go on only if that is how it is meant to run: without failover, as a replica or
+        read-only. Otherwise raise OperationError.
+        """
         source = self.servers[0]
         obstacle = AccountLog(source).obstacle
         if obstacle and (self.has_failover or not (source.channels or source.access.is_read_only)):

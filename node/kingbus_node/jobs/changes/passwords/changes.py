@@ -13,6 +13,7 @@ from typing import Final
 
 from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
@@ -29,6 +30,8 @@ from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest, Rotation
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, Place
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _READ_TOKEN_NAMES: Final = frozenset((READ_TOKEN_OWNER.name, str(READ_TOKEN_OWNER)))
 
@@ -47,31 +50,46 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
     """Change the secrets, or continue with that."""
     with _changing(context, request) as (rotation, nodes):
         files = nodes.files
-        names = request.names
         secrets = find_secrets(files)
-        if _READ_TOKEN_NAMES.intersection(names) and files.find_read_token() is None:
+        if _READ_TOKEN_NAMES.intersection(request.names) and files.find_read_token() is None:
             return [_add_read_token(context, request, nodes)]
-        wanted = select_secrets(secrets, names) if names else [one for one in secrets if not one.obstacle]
-        for secret in (one for one in secrets if one.obstacle and not names):
-            context.observer.note(f"Warning: {secret} is left as it is, because {secret.obstacle}.")
+        wanted = _secrets_to_rotate(secrets, request.names, context.observer)
         if files.config.source.failover.mode != "off" and any(ADMIN_TOKEN_OWNER in one.owners for one in wanted):
             nodes.warn_of_checks_with_token()
-        given = None if request.password_file is None else _read_given(request.password_file, wanted)
-        if given is not None and wanted[0].names(OwnerKind.ADMIN):
-            _refuse_other_token(files, given, wanted)
+        given = None
+        if request.password_file is not None:
+            given = _read_given(request.password_file, wanted)
+            if wanted[0].names(OwnerKind.ADMIN):  # it is a token
+                _refuse_other_token(files, given, wanted)
         kept = rotation.rotate(wanted, given)
         return [
             RotatedSecret(
-                shortest_name(one, secrets), str(one), [*map(files.place, one.files)], one in kept, kept.get(one, ())
+                name=shortest_name(secret, secrets),
+                description=str(secret),
+                places=[files.place(file) for file in secret.files],
+                is_old_valid=secret in kept,
+                old_readers=kept.get(secret, ()),
             )
-            for one in wanted
+            for secret in wanted
         ]
 
 
+def _secrets_to_rotate(secrets: Sequence[Secret], names: Sequence[str], observer: Observer) -> list[Secret]:
+    """Return the named secrets. Without names, return all that can be changed, and warn of the others."""
+    if names:
+        return select_secrets(secrets, names)
+    for secret in secrets:
+        if secret.obstacle:
+            observer.note(f"Warning: {secret} is left as it is, because {secret.obstacle}.")
+    return [secret for secret in secrets if not secret.obstacle]
+
+
 def _add_read_token(context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> RotatedSecret:
+    """Create the cluster's first read-only token, which must be the only secret that the request names."""
     if not _READ_TOKEN_NAMES.issuperset(request.names):
         raise OperationError(
-            "the cluster has no read-only token yet. First create it with `kingbus passwords rotate read-token`"
+            "the cluster has no read-only token yet",
+            advice=Message("First create it with ", suggest("passwords rotate", "read-token")),
         )
     given = None
     if request.password_file is not None:
@@ -95,7 +113,8 @@ def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequenc
     """End the old values that a rotation has left valid, and return the names of their secrets."""
     with _changing(context, request) as (rotation, nodes):
         secrets = find_secrets(nodes.files)
-        found = map(rotation.progress.find, select_secrets(secrets, request.names) if request.names else secrets)
+        wanted = select_secrets(secrets, request.names) if request.names else secrets
+        found = [rotation.progress.find(secret) for secret in wanted]
         if changes := [change for change in found if change is not None]:
             rotation.discard(changes)
         return [shortest_name(change.secret, secrets) for change in changes]
@@ -103,6 +122,7 @@ def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequenc
 
 @contextlib.contextmanager
 def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[Rotation, RunningNodes]]:
+    """Lock the cluster's settings for a change of secrets. Afterwards, warn of the hosts that ``--force`` left out."""
     observer = context.observer
     with context.cluster.change(context.client, observer, require_all=not request.force) as deployment:
         nodes = RunningNodes(deployment, observer, force=request.force)
@@ -110,12 +130,16 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
             yield Rotation(context, request, nodes), nodes
         except OperationError as error:
             if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):  # as in a failover
-                raise OperationError(f"{error}. Run the same command again to continue") from error
+                raise OperationError(Message(error), advice="Run the same command again to continue") from error
             raise
         if nodes.missed:
             observer.note(
-                f"Warning: {', '.join(sorted(nodes.missed))} still has the old secrets, which it accepts and with "
-                "which it cannot log in. Run `kingbus config apply` as soon as it is back."
+                Message(
+                    f"Warning: {', '.join(sorted(nodes.missed))} still has the old secrets, which it accepts and with "
+                    "which it cannot log in. Run ",
+                    suggest("config apply"),
+                    " as soon as it is back.",
+                )
             )
 
 

@@ -32,9 +32,11 @@ class ClusterChannels:
         channels = [channel for channel in read_channels(session) if channel.user in users]
         name = cluster.name_for(session.dialect)
         self.found = [one for one in channels if one.source.name == name or one.address in cluster.nodes]
+        # A channel that has never connected knows no server_id of its source, so that may be the cluster.
         self.is_complete = all(one in self.found or one.source.server_id for one in channels)
 
     def check(self, password: bytes) -> None:
+        """Refuse a password that is too long for a channel, or a change that would lose transactions."""
         session = self._session
         for channel in self.found:
             if len(password) > (limit := session.dialect.max_channel_password):
@@ -68,6 +70,7 @@ class ClusterChannels:
                     )
 
     def _would_lose_transactions(self, channel: ChannelStatus) -> bool:
+        """Return whether a change would delete relay logs with transactions that the cluster cannot send again."""
         keeps_relay_logs = channel.applying and self._session.dialect.changes_receiver_alone
         if keeps_relay_logs or channel.received == channel.applied:
             return False
@@ -76,18 +79,22 @@ class ClusterChannels:
         )
 
     def _change(self, channel: ChannelStatus, password: bytes) -> None:
+        """Stop the threads that must not run during the change, set the password, and start them again."""
         session = self._session
         dialect = self._session.dialect
-        name = channel.name if dialect.has_channel_filters or channel.name else None
-        running = {
+        name = channel.name if dialect.has_channel_filters or channel.name else None  # None names no channel
+        must_stop = {
             "IO_THREAD": channel.receiving,
             "SQL_THREAD": channel.applying and not dialect.changes_receiver_alone,
         }
-        threads = [""] if all(running.values()) else [thread for thread, is_running in running.items() if is_running]
+        threads = [thread for thread, is_stopped in must_stop.items() if is_stopped]
+        if all(must_stop.values()):
+            threads = [""]  # one statement that names no thread stops or starts both
+        stop = [dialect.stop_replica(name, thread) for thread in threads]
         start = [dialect.start_replica(name, thread) for thread in threads]
         change = dialect.change_source({"PASSWORD": session.secret(password.decode())}, name)
         try:  # as one batch, which the server finishes even if this process is killed
-            session.run(*(dialect.stop_replica(name, one) for one in threads), change, *start, timeout=_STOP_TIMEOUT)
+            session.run(*stop, change, *start, timeout=_STOP_TIMEOUT)
         except (QueryError, Refused):
             session.run(*start)
             raise

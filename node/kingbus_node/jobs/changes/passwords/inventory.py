@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
@@ -12,8 +13,9 @@ from typing import Final, NamedTuple
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.managed.base import admin_settings
-from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles
+from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document
 from kingbus_node.serve.users import UsersError, load_users
+from kingbus_node.util.problems import Message
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.text_files import decode_password, decode_text
 from kingbus_node.util.tokens import clean_token
@@ -63,6 +65,7 @@ class Secret:
         return any(owner.kind is not OwnerKind.ACCOUNT for owner in self.owners)
 
     def names(self, kind: OwnerKind) -> list[str]:
+        """Return the names of its owners of one kind."""
         return [owner.name for owner in self.owners if owner.kind is kind]
 
     def decode(self, content: bytes) -> bytes:
@@ -71,13 +74,24 @@ class Secret:
         return clean_token(password.decode()).encode() if self.names(OwnerKind.ADMIN) else password
 
 
+class _Use(NamedTuple):
+    """An owner, and a file that has its secret. `file` is None if the secret is in no file of its own."""
+
+    owner: SecretOwner
+    file: Path | None
+
+    def shares_secret(self, other: _Use) -> bool:
+        return self.owner == other.owner or (self.file is not None and self.file == other.file)
+
+
 def find_secrets(files: ClusterFiles) -> list[Secret]:
     """Return all secrets of the cluster. Raises OperationError, ConfigError and ServerError."""
-    groups: list[list[tuple[SecretOwner, Path | None]]] = []
-    for owner, file in _uses(files):
-        related = [group for group in groups if any(owner == one or (file and file == other) for one, other in group)]
+    groups: list[list[_Use]] = []  # the uses of each secret
+    for use in _uses(files):
+        # A use joins all groups that have its owner or its file into one.
+        related = [group for group in groups if any(map(use.shares_secret, group))]
         groups = [group for group in groups if group not in related]
-        groups.append([*(use for group in related for use in group), (owner, file)])
+        groups.append([*itertools.chain.from_iterable(related), use])
     return [_secret(files, group) for group in groups]
 
 
@@ -96,43 +110,56 @@ def shortest_name(secret: Secret, secrets: Sequence[Secret]) -> str:
     return owner.name if select_secrets(secrets, [owner.name]) == [secret] else str(owner)
 
 
-def _uses(files: ClusterFiles) -> Iterator[tuple[SecretOwner, Path | None]]:
+def _uses(files: ClusterFiles) -> Iterator[_Use]:
+    """Yield the uses by the nodes' accounts on the servers, by the nodes' users, and by the admin API."""
     config = files.config
     for settings in (config.source, admin_settings(config.source)):
-        file = settings.user_file and files.shown(settings.user_file)
-        user = read_user(settings.model_copy(update={"user_file": file}))
-        yield SecretOwner(OwnerKind.ACCOUNT, user), settings.password_file
+        user_file = None if settings.user_file is None else files.shown(settings.user_file)
+        user = read_user(settings.model_copy(update={"user_file": user_file}))
+        yield _Use(SecretOwner(OwnerKind.ACCOUNT, user), settings.password_file)
     yield from _uses_of_users(files, config.serve.users_file)
     if config.admin.token_file is not None:
-        yield ADMIN_TOKEN_OWNER, config.admin.token_file
+        yield _Use(ADMIN_TOKEN_OWNER, config.admin.token_file)
     if (read_token := files.find_read_token()) is not None:
-        yield READ_TOKEN_OWNER, read_token
+        yield _Use(READ_TOKEN_OWNER, read_token)
 
 
-def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[tuple[SecretOwner, Path | None]]:
+def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[_Use]:
+    """Yield the uses by the users, and by their accounts on the source. `path` is their list, or a directory."""
     is_directory = files.shown(path).is_dir()
     listing = path / USERS if is_directory else path
+    entries = _read_entries(files, listing)
+    if is_directory:  # there, a file that is named after a user has its password, and needs no entry
+        try:
+            users, _ = load_users(files.shown(path))
+        except UsersError as error:
+            raise OperationError(Message(error)) from error
+        for name in users:
+            entries.setdefault(name, {"password_file": name})
+
+    def password_file(login: Document) -> Path | None:
+        file = login.get("password_file")
+        return None if file is None else Path(normpath(listing.parent / str(file)))
+
+    for name, entry in entries.items():
+        yield _Use(SecretOwner(OwnerKind.USER, name), password_file(entry))
+        if isinstance(account := entry.get("query_as"), dict):
+            yield _Use(SecretOwner(OwnerKind.ACCOUNT, str(account.get("user"))), password_file(account))
+
+
+def _read_entries(files: ClusterFiles, listing: Path) -> dict[str, Document]:
+    """Return the items of a list of users, by name. Raises OperationError."""
     try:
         listed = parse_yaml(decode_text(files.read(listing) or b"")).value or []
     except YamlError as error:
-        raise OperationError(f"{files.shown(listing)}: {error}") from None
+        raise OperationError(str(files.shown(listing)), cause=error) from None
     if not isinstance(listed, list) or not all(isinstance(entry, dict) and "user" in entry for entry in listed):
         raise OperationError(f"{files.shown(listing)}: expected a list of users, each with the key user")
-    entries = {str(entry["user"]): entry for entry in listed}
-    try:
-        unlisted = [name for name in load_users(files.shown(path))[0] if name not in entries] if is_directory else []
-    except UsersError as error:
-        raise OperationError(str(error)) from error
-    for name, entry in (*entries.items(), *((name, {"password_file": name}) for name in unlisted)):
-        uses = [(OwnerKind.USER, name, entry)]
-        if isinstance(account := entry.get("query_as"), dict):
-            uses.append((OwnerKind.ACCOUNT, str(account.get("user")), account))
-        for kind, user, login in uses:
-            file = login.get("password_file")
-            yield SecretOwner(kind, user), None if file is None else Path(normpath(listing.parent / str(file)))
+    return {str(entry["user"]): entry for entry in listed}
 
 
-def _secret(files: ClusterFiles, uses: Sequence[tuple[SecretOwner, Path | None]]) -> Secret:
+def _secret(files: ClusterFiles, uses: Sequence[_Use]) -> Secret:
+    """Return the secret that these uses share, with the first reason why it cannot be changed."""
     owners = tuple(dict.fromkeys(owner for owner, _ in uses))
     paths = tuple(dict.fromkeys(file for _, file in uses if file is not None))
     contents = {path: files.read(path) for path in paths}

@@ -17,6 +17,7 @@ from kingbus_node.jobs.cluster_files.apply.rollout import UnreachedHostsError
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message
 
 _STATUS_ATTEMPTS: Final = 5  # a busy node can miss the 1.5 s in which another one expects its readers
 
@@ -27,13 +28,15 @@ class KnownReaders(NamedTuple):
 
 
 def describe_readers(readers: Sequence[Replica]) -> str:
+    """Return the readers' IDs and hosts for a message, each once."""
     names = (f"{one.id} from {Address.parse(one.host).host}{'' if one.connected else ' (away)'}" for one in readers)
     return ", ".join(dict.fromkeys(names))
 
 
 class RunningNodes:
-    """The cluster whose secrets change. In a dry run, no method changes anything. Methods raise OperationError and
-    AdminError.
+    """Reaches the nodes of the cluster whose secrets change. Methods raise OperationError and AdminError.
+
+    With `force`, they go on without the nodes that are down. In a dry run, no method changes anything.
     """
 
     def __init__(self, deployment: Deployment, observer: Observer, *, force: bool) -> None:
@@ -51,8 +54,8 @@ class RunningNodes:
             self._deployment.apply()
         except UnreachedHostsError as error:
             if not self._force:
-                problem = "\n".join(error.hosts.values())
-                raise OperationError(f"{problem}\nRun the same command again when it is back") from error
+                lines = [*error.hosts.values(), "Run the same command again when it is back"]
+                raise OperationError(Message.join("\n", lines)) from error
             self.missed.update(error.hosts)
 
     def view(self) -> ClusterView:
@@ -64,9 +67,11 @@ class RunningNodes:
         settings = self.files.config.source
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
-        return list(dict.fromkeys((current, *(stored if settings.failover.mode == "off" else settings.servers))))
+        listed = stored if settings.failover.mode == "off" else settings.servers
+        return list(dict.fromkeys((current, *listed)))
 
     def readers(self) -> KnownReaders:
+        """Return the cluster's readers. Without `force`, ask a few times while some node does not report its own."""
         status = self._client().status(disconnected=True)
         attempts = 1
         while status.silent and not self._force and attempts < _STATUS_ATTEMPTS:
@@ -101,6 +106,7 @@ class RunningNodes:
         return False
 
     def warn_of_checks_with_token(self) -> None:
+        """Warn of each node whose release would refuse HAProxy's checks once the admin token has changed."""
         for name, client in self._deployment.clients().items():
             with contextlib.suppress(AdminError):
                 if not client.can_route():  # that came with the release whose checks ignore the token

@@ -22,12 +22,12 @@ RECORD: Final = "rotation.json"
 
 
 class ChangePhase(StrEnum):
-    """The values are stored."""
+    """The step that a secret's change has reached. The values are stored."""
 
     ACCEPTING = auto()  # the servers and the nodes are learning the new secret; all clients use the old one
     SWITCHING = auto()  # all accept both, and the clients are getting the new one
     WAITING = auto()  # the command has finished, and left the old one valid for clients that it cannot change
-    DISCARDING = auto()
+    DISCARDING = auto()  # the servers and the nodes are forgetting the old secret
 
 
 @dataclass(slots=True)
@@ -71,7 +71,8 @@ class RotationProgress:
         old, new = (self._read(secret, file) for file in companions(secret.files[0]))
         if phase is ChangePhase.DISCARDING or (phase is ChangePhase.WAITING and old is not None):
             current = self.current(secret)  # a person may have put the old one back
-            return SecretChange(secret, phase, new if current == old else old, current)
+            unwanted = new if current == old else old
+            return SecretChange(secret, phase, old=unwanted, new=current)
         # Without the secrets, the record is that of a user who has been removed, and added again.
         return None if old is None or new is None else SecretChange(secret, phase, old, new)
 
@@ -86,8 +87,10 @@ class RotationProgress:
         self.advance(changes, ChangePhase.ACCEPTING)
 
     def advance(self, changes: Iterable[SecretChange], phase: ChangePhase) -> None:
+        """Record that these changes have reached a phase."""
         for change in changes:
-            change.phase = self._phases[str(change.secret.owners[0])] = phase
+            change.phase = phase
+            self._phases[str(change.secret.owners[0])] = phase
         self._store()
 
     def switch(self, changes: Iterable[SecretChange]) -> None:
@@ -121,5 +124,8 @@ class RotationProgress:
             self._files.write()
 
     def _store(self) -> None:
-        if not self._dry_run:
-            self._files.remember(RECORD, json.dumps(self._phases, indent=2).encode() + b"\n" if self._phases else None)
+        """Write the record of the phases, or delete it once no change is left."""
+        if self._dry_run:
+            return
+        record = json.dumps(self._phases, indent=2).encode() + b"\n" if self._phases else None
+        self._files.remember(RECORD, record)

@@ -36,6 +36,7 @@ from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.suggestions import suggest
 
@@ -53,7 +54,10 @@ class OldSecret(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PasswordsRequest:
-    """No `names` mean all secrets. Only a rotation takes `old` and `password_file`."""
+    """The arguments of ``passwords rotate`` and ``discard``.
+
+    No `names` mean all secrets. Only a rotation takes `old` and `password_file`.
+    """
 
     names: Sequence[str] = ()
     replicas: Sequence[Address] = ()  # further servers whose channels are to be changed
@@ -72,7 +76,10 @@ class _Replicas:
 
 
 class Rotation:
-    """One run of a command. Methods raise OperationError, ConfigError, OSError, and what `nodes` raises."""
+    """Changes secrets, or discards their old values, in one run of a command.
+
+    Methods raise OperationError, ConfigError, OSError, and what `nodes` raises.
+    """
 
     def __init__(self, context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> None:
         self._context = context
@@ -108,39 +115,47 @@ class Rotation:
         """Discard the old secrets that `rotate` has left valid."""
         if early := _in(changes, ChangePhase.ACCEPTING, ChangePhase.SWITCHING):
             raise OperationError(
-                f"the change of {early[0].secret} was interrupted. Run `kingbus passwords rotate` again to finish it",
+                f"the change of {early[0].secret} was interrupted",
                 Reason.UNFINISHED,
+                advice=Message("Run ", suggest("passwords rotate"), " again to finish it"),
             )
         waiting = _in(changes, ChangePhase.WAITING)
         replicas = self._with_channels(waiting, ClusterChannels.check)
         for change in waiting:
-            readers, silent = self._other_readers(change, replicas)
-            if silent and not self._request.force:
-                raise OperationError(
-                    f"{', '.join(silent)} did not say whether the old password is still in use. Nothing was changed. "
-                    "Try again, or add --force",
-                    Reason.IN_USE,
-                )
-            outdated = [reader for reader in readers if reader.connected and reader.old_password]
-            if outdated and not self._request.force:
-                raise OperationError(
-                    f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}. Give "
-                    "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
-                    Reason.IN_USE,
-                )
-            if away := [reader for reader in readers if not reader.connected]:
-                self._observer.note(f"Warning: {describe_readers(away)} will need the new password to return.")
-        self._discard(changes, self._with_channels(waiting, ClusterChannels.change), ())
+            self._check_unused(self._other_readers(change, replicas))
+        replicas = self._with_channels(waiting, ClusterChannels.change)
+        self._discard(changes, replicas, waiting=())
 
     # Checks, which change nothing
 
+    def _check_unused(self, readers: KnownReaders) -> None:
+        """Refuse, unless forced, while one of these readers may be connected with the old password."""
+        if readers.silent and not self._request.force:
+            raise OperationError(
+                f"{', '.join(readers.silent)} did not say whether the old password is still in use. Nothing was "
+                "changed. Try again, or add --force",
+                Reason.IN_USE,
+            )
+        outdated = [reader for reader in readers.known if reader.connected and reader.old_password]
+        if outdated and not self._request.force:
+            raise OperationError(
+                f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}. Give "
+                "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
+                Reason.IN_USE,
+            )
+        if away := [reader for reader in readers.known if not reader.connected]:
+            self._observer.note(f"Warning: {describe_readers(away)} will need the new password to return.")
+
     def _check_resumed(self, change: SecretChange, given: bytes | None) -> None:
+        """Refuse to continue a change that only waits for its discard, or that has another password than the `given`
+        one.
+        """
         owner = change.secret.owners[0]
         if change.phase is ChangePhase.WAITING:
             raise OperationError(
-                f"{change.secret} was changed before, and its previous value is still valid. First run "
-                f"{suggest('passwords discard', owner)}",
+                f"{change.secret} was changed before, and its previous value is still valid",
                 Reason.UNFINISHED,
+                advice=Message("First run ", suggest("passwords discard", owner)),
             )
         if given not in (None, change.new):
             raise OperationError(
@@ -150,6 +165,7 @@ class Rotation:
             )
 
     def _new_change(self, secret: Secret, given: bytes | None, servers: Sequence[ServerPlan]) -> SecretChange:
+        """Return a secret's change to the `given` value, or else to a random one that the `servers` accept."""
         if secret.obstacle:
             raise OperationError(f"cannot change {secret}: {secret.obstacle}")
         if (old := self.progress.current(secret)) == given:
@@ -163,6 +179,7 @@ class Rotation:
         return SecretChange(secret, ChangePhase.ACCEPTING, old, new)
 
     def _check(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> None:
+        """Check that the accounts can be changed. Unless forced, refuse a server or node that takes one password."""
         for account in self._accounts(changes, servers):
             account.check()
         for change in changes:
@@ -183,6 +200,7 @@ class Rotation:
     # Steps
 
     def _servers_accept(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> None:
+        """Add the new passwords on the servers. Drop a change if their policy refuses it before any account has it."""
         for change in changes:
             for number, account in enumerate(self._accounts([change], servers)):
                 try:
@@ -194,6 +212,7 @@ class Rotation:
                     raise
 
     def _nodes_accept(self, changes: Sequence[SecretChange]) -> None:
+        """Make the nodes accept the old and the new secrets. Prove the new ones, unless a node is too old for that."""
         checked_by_nodes = [change for change in changes if change.secret.is_checked_by_nodes]
         if checked_by_nodes:
             self._observer.step("Let the nodes accept the old and the new secrets")
@@ -204,6 +223,7 @@ class Rotation:
         self.progress.advance(changes, ChangePhase.SWITCHING)
 
     def _prove_on_nodes(self, change: SecretChange) -> None:
+        """Try the new token, or log in to each node with the new password. An unreachable node is only noted."""
         # The operator also gives a read-only token to pods of earlier releases, which ignore it.
         if READ_TOKEN_OWNER in change.secret.owners and self._nodes.refuse_token(change.secret.files[0]):
             self._observer.note("Warning: the nodes accept no read-only token. They may need an upgrade.")
@@ -215,10 +235,13 @@ class Rotation:
                     Login(user, change.new).connect(node).close()
                 except ServerError as error:
                     if isinstance(error, Refused) and error.code in UNKNOWN_LOGIN:
-                        raise OperationError(f"{error}. Clients still use the old password", Reason.ACCOUNT) from error
-                    self._observer.note(f"The new password of {user} cannot be tried on {node}: {error}.")
+                        raise OperationError(
+                            Message(error, ". Clients still use the old password"), Reason.ACCOUNT
+                        ) from error
+                    self._observer.note(Message(f"The new password of {user} cannot be tried on {node}: ", error, "."))
 
     def _switch(self, changes: Sequence[SecretChange]) -> _Replicas:
+        """Give the new secrets to the clients: the nodes, and then the replicas' channels. Return those replicas."""
         if changes:
             self._observer.step("Switch the nodes to the new secrets")
             self.progress.switch(changes)
@@ -226,7 +249,11 @@ class Rotation:
         return self._with_channels(changes, ClusterChannels.change)
 
     def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> Sequence[Replica] | None:
-        """Return None if the old secret can be discarded. Of a user without known readers, too little is known."""
+        """Return None if the old secret can be discarded now. Otherwise return the known readers that may need it.
+
+        That list can be empty. The secret also stays if the user has asked for that, if a server or node could not be
+        asked, or if no changed channel has its user, whose clients are then unknown.
+        """
         users = change.secret.names(OwnerKind.USER)
         policy = self._request.old
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
@@ -245,6 +272,10 @@ class Rotation:
         return KnownReaders([one for one in known if one.user in users and one.id not in replicas.ids], silent)
 
     def _discard(self, changes: Sequence[SecretChange], replicas: _Replicas, waiting: Sequence[SecretChange]) -> None:
+        """End the old secrets on the servers and on the nodes, and disconnect the readers that may have used them.
+
+        Then record that the `changes` are done, and that the `waiting` ones keep their old secrets.
+        """
         if changes:
             self._observer.check_interrupt(0.0 if self._observer.dry_run else _GRACE)
             with self._servers([change.secret for change in changes if change.old is not None]) as servers:
@@ -268,13 +299,18 @@ class Rotation:
                 self._nodes.disconnect(reader)
         if readers.silent:
             self._observer.note_once(
-                f"Warning: {', '.join(readers.silent)} did not list its readers, so one may still be connected there "
-                "with an old password. See `kingbus replicas list`."
+                Message(
+                    f"Warning: {', '.join(readers.silent)} did not list its readers, so one may still be connected "
+                    "there with an old password. See ",
+                    suggest("replicas list"),
+                    ".",
+                )
             )
 
     # Logins
 
     def _accounts(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> list[AccountChange]:
+        """Return the change of each account that has one of these secrets, unless its old password is gone."""
         has_failover = self._nodes.files.config.source.failover.mode != "off"
         return [
             AccountChange(servers, user, change.old, change.new, has_failover)
@@ -287,10 +323,12 @@ class Rotation:
     def _servers(self, wanted: Sequence[Secret]) -> Iterator[list[ServerPlan]]:
         """Yield the servers that have the accounts, the current source first; none if no secret is an account's."""
         has_account = any(secret.names(OwnerKind.ACCOUNT) for secret in wanted)
+        addresses = self._nodes.servers() if has_account else []
         with contextlib.ExitStack() as stack:
             servers: list[ServerPlan] = []
-            for address in self._nodes.servers() if has_account else ():
-                if (session := self._log_in(address, Job.ATTACH, may_be_away=bool(servers))) is None:
+            for address in addresses:
+                is_source = not servers
+                if (session := self._log_in(address, Job.ATTACH, may_be_away=not is_source)) is None:
                     self._accept_absence(address)
                     continue
                 stack.callback(session.close)
@@ -299,6 +337,7 @@ class Rotation:
             yield servers
 
     def _accept_absence(self, address: Address) -> None:
+        """Refuse to go on without a server that does not respond. With ``--force``, only warn."""
         problem = (
             f"{address} does not respond. It gets the new passwords when it replicates again, but until then the nodes "
             "cannot log in there. If it does not start replicating by itself, change the passwords once more"
@@ -320,7 +359,8 @@ class Rotation:
             return replicas
         cluster = self._nodes.view()
         may_be_candidates = cluster.has_failover and not users <= set(cluster.filtered_users)
-        for address in dict.fromkeys((*(self._nodes.servers() if may_be_candidates else ()), *named)):
+        managed = self._nodes.servers() if may_be_candidates else []
+        for address in dict.fromkeys((*managed, *named)):
             if (session := self._log_in(address, Job.INSPECT, may_be_away=address not in named)) is None:
                 replicas.are_all = False
                 continue
@@ -344,4 +384,5 @@ class Rotation:
 
 
 def _in(changes: Sequence[SecretChange], *phases: ChangePhase) -> list[SecretChange]:
+    """Return the changes that are in one of these phases now."""
     return [change for change in changes if change.phase in phases]

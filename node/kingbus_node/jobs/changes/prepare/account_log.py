@@ -70,6 +70,7 @@ class AccountLog:
 
 
 def _why_not_logged(source: ServerPlan) -> str:
+    """Return why a logged change of an account would do harm on the source or fail, to follow its name; or ''."""
     if source.channels:  # the statement would be an errant transaction
         return f"is a replica of {source.channels[0].address}"
     if source.access.is_read_only or source.variables.get("innodb_read_only") == "ON":

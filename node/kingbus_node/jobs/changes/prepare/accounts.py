@@ -27,6 +27,7 @@ from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.wire.auth import native_hash
 
@@ -40,12 +41,12 @@ _FENCED: Final = (3032, ER.NEW_ABORTING_CONNECTION)
 def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
     """Return a random password that the validation plugins of servers with these variables accept."""
     length = _LENGTH
-    each = 2
+    each = 2  # characters of each class
     for name, value in (item for variables in servers for item in variables.items()):
         if name.startswith(_POLICY_PREFIXES) and value.isdigit():
             if name.endswith("length"):
                 length = max(length, int(value))
-            elif not name.endswith("percentage"):
+            elif not name.endswith("percentage"):  # the other numbers are minimum counts, of digits for example
                 each = max(each, int(value))
     characters = [secrets.choice(kind) for kind in _CLASSES for _ in range(each)]
     characters += [secrets.choice(string.ascii_letters + string.digits) for _ in range(length - 1 - len(characters))]
@@ -56,19 +57,27 @@ def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
 def plan_accounts(
     server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool, resets_passwords: bool = False
 ) -> dict[str, list[str]]:
-    """Return the statements that create the accounts or complete their privileges, by the user that needs any. Raises
-    OperationError if the DBA's account could not run them, or without `resets_passwords` if one has another password.
+    """Return the statements that create the accounts or complete their privileges, by the user that needs any.
+
+    With `resets_passwords`, an account that has another password gets the nodes' one. Without it, that raises
+    OperationError, as does a DBA's account that could not run the statements.
     """
     session = server.session
     planned: dict[str, list[str]] = {}
     to_grant: list[str] = []
     for account in accounts:
         outdated = _outdated_host(session, account) if resets_passwords else None
-        host, grants = (outdated, Grants(granted=(), revoked=())) if outdated else find_account(session, account)
+        if outdated:  # nothing is assumed about its privileges, so all are granted
+            host: str | None = outdated
+            grants = Grants(granted=(), revoked=())
+        else:
+            host, grants = find_account(session, account)
         name = f"{quote(account.user)}@{quote(host or '%')}"
-        statements = [create_user(server, account, name)] if host is None else []
-        if outdated:
-            statements.append(create_user(server, account, name).replace("CREATE", "ALTER", 1))
+        statements = []
+        if host is None:
+            statements.append(create_user(server, account, name))
+        elif outdated:
+            statements.append(f"ALTER USER {name} {_password_clauses(server, account)}")
         if missing := grants.missing(dict.fromkeys(node_privileges(server.dialect, account, failover=failover))):
             statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
             to_grant += missing
@@ -109,6 +118,14 @@ def create_user(
     server: ServerPlan, account: NodeAccount, name: str, *, is_logged: bool = False, requirement: str = ""
 ) -> str:
     """Return the statement that creates the account. If it `is_logged`, the binlog gets only a hash."""
+    verb = "CREATE USER IF NOT EXISTS" if is_logged else "CREATE USER"
+    return f"{verb} {name} {_password_clauses(server, account, is_logged=is_logged, requirement=requirement)}"
+
+
+def _password_clauses(
+    server: ServerPlan, account: NodeAccount, *, is_logged: bool = False, requirement: str = ""
+) -> str:
+    """Return the end of a CREATE USER or ALTER USER. `requirement` is a REQUIRE clause with a space before it."""
     if hint := password_hint(account.password):
         raise OperationError(
             f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
@@ -119,8 +136,7 @@ def create_user(
         password = f"PASSWORD {quote(server.session.secret(f'*{digest}', 'hash'))}"
     else:
         password = quote(server.session.secret(account.password.decode(errors="surrogateescape")))
-    verb = "CREATE USER IF NOT EXISTS" if is_logged else "CREATE USER"
-    return f"{verb} {name} IDENTIFIED BY {password}{requirement} PASSWORD EXPIRE NEVER"
+    return f"IDENTIFIED BY {password}{requirement} PASSWORD EXPIRE NEVER"
 
 
 def account_hosts(server: Queries, user: str) -> list[str]:
@@ -132,7 +148,7 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
     if not (hosts := account_hosts(session, account.user)):
         return None
-    problem = f"{account.file} does not exist"
+    problem: Text = f"{account.file} does not exist"
     if not account.is_new:
         try:
             login = replace(session.login, user=account.user, password=account.password, origin="")
@@ -144,11 +160,12 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
             if not isinstance(error, Refused):
                 raise
             hint = password_hint(account.password)
-            problem = f"the password in {account.file}{f', which {hint},' if hint else ''} does not work ({error})"
+            oddity = f", which {hint}," if hint else ""
+            problem = Message(f"the password in {account.file}{oddity} does not work (", error, ")")
     raise OperationError(
-        f"{session.address} already has an account {account.user}, and {problem}. Put the account's password into that "
-        "file, or choose another name with --user or --admin-user",
+        Message(f"{session.address} already has an account {account.user}, and ", problem),
         Reason.ACCOUNT,
+        advice="Put the account's password into that file, or choose another name with --user or --admin-user",
     )
 
 

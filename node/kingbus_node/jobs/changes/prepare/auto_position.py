@@ -12,6 +12,7 @@ from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.copies.attach import await_position
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.follow import position_goal
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 _CONNECT_TIMEOUT: Final = 30.0
@@ -33,8 +34,11 @@ def switch(server: ServerPlan, cluster: ClusterView) -> None:
     session.observer.step(f"Let {server.address} replicate by GTID")
     if missing := session.after_changes(lambda: _missing_gtids(server, cluster)):
         server.todo.append(
-            f"has replicated past {missing} without counting these GTIDs as executed, so it cannot use auto-position. "
-            f"Run {suggest('source rejoin', server.address, '--rebuild')}"
+            Message(
+                f"has replicated past {missing} without counting these GTIDs as executed, so it cannot use "
+                "auto-position. Run ",
+                suggest("source rejoin", server.address, "--rebuild"),
+            )
         )
         return
     channel.use_auto_position()

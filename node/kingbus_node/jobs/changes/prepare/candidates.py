@@ -5,7 +5,9 @@ Only MySQL's UUIDs prove a relation. MariaDB servers everywhere have GTIDs such 
 
 from __future__ import annotations
 
-from kingbus_node.dbserver.comparison.lineage import trace_lineage
+from collections.abc import Sequence
+
+from kingbus_node.dbserver.comparison.lineage import Lineage, trace_lineage
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL, is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.facts.channels import ChannelStatus
@@ -28,28 +30,46 @@ def refuse_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bo
 
 
 def _why_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bool) -> str:
-    others = [row for row in candidate.channels if not _reads_from(row, source)]
-    if candidate.channels and not others:
+    """Return the sign that a server belongs to another topology, as a phrase that follows "it"; or ''."""
+    other_channels = [channel for channel in candidate.channels if not _reads_from(channel, source)]
+    if candidate.channels and not other_channels:
         return ""
     has_data = not is_empty(candidate.session)
     if has_data and not _shares_tables(candidate, source):
         return f"has none of the source's tables, but has data in {', '.join(list_databases(candidate.session))}"
     lineage = trace_lineage(read_gtids(candidate.session), candidate.identity, read_gtids(source.session))
-    is_copy = lineage.is_shared and not lineage.has_foreign
-    if is_listed and (lineage.is_shared or not (lineage.has_own or lineage.has_foreign)):
+    has_other_gtids = lineage.has_own or lineage.has_foreign
+    if is_listed and (lineage.is_shared or not has_other_gtids):
         return ""
-    if others:  # it may read from the cluster, or from another replica
-        if is_copy and not any(_reads_from_namesake(row, candidate, source) for row in others):
-            return ""
-        return f"replicates from {others[0].address}"
-    if not has_data:
-        readers = candidate.readers()
-        return f"has replicas of its own ({', '.join(readers)})" if readers and not is_listed else ""
-    if not is_copy:
+    if other_channels:
+        return _why_replica_is_unrelated(candidate, source, other_channels, lineage)
+    if has_data:
+        return _why_data_is_unrelated(candidate, lineage)
+    readers = candidate.readers()
+    return f"has replicas of its own ({', '.join(readers)})" if readers and not is_listed else ""
+
+
+def _why_replica_is_unrelated(
+    candidate: ServerPlan, source: ServerPlan, channels: Sequence[ChannelStatus], lineage: Lineage
+) -> str:
+    """Judge a replica whose `channels` are not known to lead to the source. It may read the cluster, or a replica."""
+    if _is_copy(lineage) and not any(_reads_from_namesake(channel, candidate, source) for channel in channels):
+        return ""
+    return f"replicates from {channels[0].address}"
+
+
+def _why_data_is_unrelated(candidate: ServerPlan, lineage: Lineage) -> str:
+    """Judge a server that has data, and is no replica."""
+    if not _is_copy(lineage):
         return "has data, and its GTIDs do not show that it is a copy of the source"
     if lineage.has_own and not candidate.access.is_read_only:
         return "is writable, and has transactions of its own"
     return ""
+
+
+def _is_copy(lineage: Lineage) -> bool:
+    """Return whether a server has some of the source's transactions, and none from a third server."""
+    return lineage.is_shared and not lineage.has_foreign
 
 
 def _reads_from(channel: ChannelStatus, source: ServerPlan) -> bool:
@@ -71,6 +91,7 @@ def _reads_from_namesake(channel: ChannelStatus, candidate: ServerPlan, source: 
 
 
 def _shares_tables(candidate: ServerPlan, source: ServerPlan) -> bool:
+    """Return whether the server has a table that the source has too, or has no tables at all."""
     query = (
         "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES "
         f"WHERE TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL})"

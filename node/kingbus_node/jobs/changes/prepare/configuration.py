@@ -5,10 +5,11 @@ OperationError, ConfigError and OSError.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, get_args
 
-from kingbus_node.config.schema import TlsMode
+from kingbus_node.config.schema import Failover, SourceSettings, TlsMode
 from kingbus_node.dbserver.client.connection import read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
@@ -41,6 +42,50 @@ CRASHED_AFTER: Final = "1s"
 _ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
 
 
+@dataclass(frozen=True)
+class _FailoverEdit:
+    """An edit of the section ``source.failover``, in a cluster whose failover is on.
+
+    :ivar server_lists: the new values of ``candidates`` and ``read_replicas``, as far as they change
+    :ivar rejoin: the new value of ``rejoin``, or None to keep it
+    :ivar knows_rejoin: every node accepts that key
+    """
+
+    mode: str
+    server_lists: Mapping[str, Sequence[str]]
+    rejoin: str | None
+    knows_rejoin: bool
+
+    def apply(self, source: Document) -> None:
+        """Change the section ``source`` of one configuration."""
+        if source.get("semi_sync") is False:
+            del source["semi_sync"]  # failover needs it. `refuse_takeover` refuses if other replicas serve it
+        failover = source.get("failover") or {}
+        source["failover"] = failover
+        failover["mode"] = self.mode
+        for key, servers in self.server_lists.items():
+            failover[key] = list(servers)
+        if self.rejoin == "manual" and not self.knows_rejoin:
+            failover.pop("rejoin", None)  # manual is the default
+        elif self.rejoin:
+            failover["rejoin"] = self.rejoin
+
+
+@dataclass(frozen=True)
+class _FirstFailoverEdit(_FailoverEdit):
+    """The edit that turns failover on, which also adds its defaults. `has_nodes`: the cluster is already installed."""
+
+    has_nodes: bool
+
+    def apply(self, source: Document) -> None:
+        super().apply(source)
+        failover = source["failover"]
+        if not self.has_nodes:  # a node of an earlier release would reject the key
+            failover.setdefault("crashed_after", CRASHED_AFTER)
+        if not failover.get("admin_user_file"):
+            failover |= _ADMIN_FILES
+
+
 def has_failover(files: ClusterFiles, request: PrepareRequest) -> bool:
     """Return whether the cluster will have Kingbus's failover after this run."""
     return bool(request.mode or request.candidates or request.rejoin) or (
@@ -58,60 +103,94 @@ def servers_to_prepare(files: ClusterFiles, request: PrepareRequest) -> list[Add
 def plan_configuration(
     files: ClusterFiles, request: PrepareRequest, server: ServerPlan, taken: Collection[int], *, knows_rejoin: bool
 ) -> None:
-    """Create or extend the configuration for the source `server`. `taken`: the server ids that are in use.
-    `knows_rejoin`: no node is of a release that would reject ``source.failover.rejoin``.
+    """Create or extend the configuration for the source `server`.
+
+    `taken` are the server ids that are in use. `knows_rejoin`: no node is of a release that would reject
+    ``source.failover.rejoin``.
     """
-    has_nodes = files.exists and (bool(files.hosts) or read_user(files.config.source) in server.readers())
-    if not files.exists:
-        reading, serving = check.cluster_server_ids(taken)
-        source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
-        source |= {"password_file": SOURCE_PASSWORD, "server_id": reading}
-        if server.lacks_gtids:
-            source["start"] = "current"  # once GTIDs are turned on, it will not send its older binlogs
-        node = {key: TRIAL_SETTINGS[f"node.{key}"] for key in ("name", "data_dir")}
-        serve = {"listen": TRIAL_SETTINGS["serve.listen"], "server_id": serving}
-        files.create({"node": node, "serve": serve, "source": source})
+    if files.exists:
+        has_nodes = bool(files.hosts) or read_user(files.config.source) in server.readers()
+    else:
+        has_nodes = False
+        files.create(_new_configuration(request, server, taken))
     settings = files.config.source
     if request.source not in settings.servers:
         raise OperationError(
             f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
             "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
         )
-    listed = settings.failover.read_replicas if request.reads_only else settings.servers
-    added = [str(address) for address in request.candidates if address not in listed]
-    is_off = settings.failover.mode == "off"
-    mode = request.mode or ("manual" if is_off and (request.candidates or request.rejoin) else None)
-    rejoin = request.rejoin
-    if mode and is_off and knows_rejoin and "rejoin" not in settings.failover.model_fields_set:
-        rejoin = rejoin or "clean"
-    if mode and len(settings.servers) + len(added) < 2:
-        raise OperationError("failover needs a server to promote. Name one with --candidate")
+    failover = _plan_failover(settings, request, knows_rejoin=knows_rejoin, has_nodes=has_nodes)
 
     def edit(source: Document) -> None:
         if request.user and "user_file" not in source:
             source["user"] = request.user
         source.setdefault("password_file", SOURCE_PASSWORD)
-        if mode or added or rejoin:
-            if source.get("semi_sync") is False:
-                del source["semi_sync"]  # failover needs it. `refuse_takeover` refuses if other replicas serve it
-            failover = source["failover"] = source.get("failover") or {}
-            failover["mode"] = mode or settings.failover.mode
-            if added and request.reads_only:
-                failover["read_replicas"] = [*map(str, listed), *added]
-                failover["candidates"] = [name for name in map(str, settings.failover.candidates) if name not in added]
-            elif added:
-                failover["candidates"] = [*map(str, settings.failover.candidates), *added]
-            if rejoin == "manual" and not knows_rejoin:
-                failover.pop("rejoin", None)
-            elif rejoin:
-                failover["rejoin"] = rejoin
-            if is_off and not has_nodes:  # a node of an earlier release would reject the key
-                failover.setdefault("crashed_after", CRASHED_AFTER)
-            if is_off and not failover.get("admin_user_file"):
-                failover |= _ADMIN_FILES
+        if failover is not None:
+            failover.apply(source)
 
     files.change_source(edit)
-    if files.shown(files.config.serve.users_file) == files.home / USERS and not (files.home / USERS).exists():
+    _add_first_user(files)
+
+
+def _new_configuration(request: PrepareRequest, server: ServerPlan, taken: Collection[int]) -> Document:
+    """Return a configuration with which one node can be tried on this machine."""
+    reading_id, serving_id = check.cluster_server_ids(taken)
+    source: Document = {
+        "endpoints": [str(request.source)],
+        "user": request.user or USER,
+        "password_file": SOURCE_PASSWORD,
+        "server_id": reading_id,
+    }
+    if server.lacks_gtids:
+        source["start"] = "current"  # once GTIDs are turned on, it will not send its older binlogs
+    return {
+        "node": {"name": TRIAL_SETTINGS["node.name"], "data_dir": TRIAL_SETTINGS["node.data_dir"]},
+        "serve": {"listen": TRIAL_SETTINGS["serve.listen"], "server_id": serving_id},
+        "source": source,
+    }
+
+
+def _plan_failover(
+    settings: SourceSettings, request: PrepareRequest, *, knows_rejoin: bool, has_nodes: bool
+) -> _FailoverEdit | None:
+    """Return the edit of the failover `settings` that the request asks for, or None if it asks for none."""
+    failover = settings.failover
+    listed = failover.read_replicas if request.reads_only else settings.servers
+    added = [str(address) for address in request.candidates if address not in listed]
+    turns_on = failover.mode == "off" and bool(request.mode or request.candidates or request.rejoin)
+    if (turns_on or request.mode) and len(settings.servers) + len(added) < 2:
+        raise OperationError("failover needs a server to promote. Name one with --candidate")
+    server_lists = _server_lists(failover, added, reads_only=request.reads_only)
+    if turns_on:
+        rejoin = request.rejoin or _default_rejoin(failover, knows_rejoin=knows_rejoin)
+        return _FirstFailoverEdit(request.mode or "manual", server_lists, rejoin, knows_rejoin, has_nodes)
+    if request.mode or added or request.rejoin:
+        return _FailoverEdit(request.mode or failover.mode, server_lists, request.rejoin, knows_rejoin)
+    return None
+
+
+def _server_lists(failover: Failover, added: Sequence[str], *, reads_only: bool) -> dict[str, list[str]]:
+    """Return the lists of servers that change. A candidate that is added as a read replica stops being a candidate."""
+    if not added:
+        return {}
+    candidates = [str(address) for address in failover.candidates]
+    if not reads_only:
+        return {"candidates": [*candidates, *added]}
+    return {
+        "read_replicas": [*map(str, failover.read_replicas), *added],
+        "candidates": [name for name in candidates if name not in added],
+    }
+
+
+def _default_rejoin(failover: Failover, *, knows_rejoin: bool) -> str | None:
+    """Return the ``rejoin`` with which failover starts, or None if the file has one, or a node may reject the key."""
+    return "clean" if knows_rejoin and "rejoin" not in failover.model_fields_set else None
+
+
+def _add_first_user(files: ClusterFiles) -> None:
+    """Add the user with which replicas log in, if the configuration names the default list, and that is missing."""
+    default_list = files.home / USERS
+    if files.shown(files.config.serve.users_file) == default_list and not default_list.exists():
         for name, content in replicas_account().items():
             files.add(Path(name), content)
 
@@ -150,20 +229,35 @@ def name_accounts(
     settings = files.config.source
     failover = settings.failover
     is_on = failover.mode != "off"
-    manages = is_on and failover.admin_user_file is None
-    reader = _account(files, servers, read_user(settings), settings.password_file, reads=True, manages=manages)
-    admin = reader if manages else None
+    has_one_account = is_on and failover.admin_user_file is None
+    reader = _account(files, servers, read_user(settings), settings.password_file, reads=True, manages=has_one_account)
+    admin = reader if has_one_account else None
     if is_on and failover.admin_user_file is not None:
-        user = request.admin_user or ADMIN_USER
-        if failover.admin_user_file.exists():
-            user = text_files.read_text(failover.admin_user_file).strip()
-            if not user or "\n" in user:
-                raise OperationError(f"{files.shown(failover.admin_user_file)}: expected only the account's name")
+        user = _admin_name(files, failover.admin_user_file, request)
         if user == reader.user and failover.admin_password_file != settings.password_file:
             raise OperationError(f"both accounts would be named {user}. Choose another name with --admin-user")
         files.add(failover.admin_user_file, user.encode())
         admin = _account(files, servers, user, failover.admin_password_file, reads=user == reader.user, manages=True)
-        reader = admin if admin.reads else reader
+        if admin.reads:  # both settings name the same account
+            reader = admin
+    _refuse_unused_names(files, request, reader, admin)
+    return reader, admin
+
+
+def _admin_name(files: ClusterFiles, user_file: Path, request: PrepareRequest) -> str:
+    """Return the name of the account that manages servers: that in its file, or else the requested or default one."""
+    if not user_file.exists():
+        return request.admin_user or ADMIN_USER
+    user = text_files.read_text(user_file).strip()
+    if not user or "\n" in user:
+        raise OperationError(f"{files.shown(user_file)}: expected only the account's name")
+    return user
+
+
+def _refuse_unused_names(
+    files: ClusterFiles, request: PrepareRequest, reader: NodeAccount, admin: NodeAccount | None
+) -> None:
+    """Refuse a --user or an --admin-user that differs from the account in the files."""
     for wanted, account in ((request.user, reader), (request.admin_user, admin)):
         if wanted and (account is None or account.user != wanted):
             has = "no failover" if account is None else f"the account {account.user}"
@@ -171,12 +265,12 @@ def name_accounts(
                 f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used. Leave out the --user or "
                 "--admin-user option that names it"
             )
-    return reader, admin
 
 
 def _account(
     files: ClusterFiles, servers: Sequence[ServerPlan], user: str, file: Path | None, *, reads: bool, manages: bool
 ) -> NodeAccount:
+    """Return an account with the password in `file`. If that is missing, add it with one that the `servers` accept."""
     if file is None:
         raise OperationError(f"{files.home / CONFIGURATION} names no password file for {user}. Add one")
     is_new = not file.exists()

@@ -10,6 +10,8 @@ from kingbus_node.util.addresses import Address
 
 
 class _Words(NamedTuple):
+    """The terms of one provider's console."""
+
     place: str  # of the settings
     afterwards: str  # what puts them into effect
     binlog: str  # what turns the binlog on, which no setting does

@@ -18,7 +18,7 @@ _SHOWN: Final = 10  # statements for each server
 
 
 def row_format_note(servers: Sequence[ServerPlan]) -> str:
-    """Return '' if all servers log rows, or will once they have the planned settings."""
+    """Recommend binlog_format = ROW. Return '' if all servers log rows, or will once they have the planned settings."""
     others = [one for one in servers if {**one.variables, **one.option_lines}["binlog_format"] != "ROW"]
     if not others:
         return ""
@@ -44,6 +44,7 @@ def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) 
     for server in candidates:
         if server.channels:
             replicated &= {holder.grantee for holder in holders[server]}
+    # The source's logged REVOKE takes these privileges away on the candidates too.
     covered = {(one.grantee, one.privileges) for one in holders[source] if one.grantee in replicated}
     if holders[source]:
         yield from _warning(source, holders[source], replicated)
@@ -59,6 +60,8 @@ def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) 
 
 
 def _read_untrusted(server: ServerPlan, trusted: Collection[str]) -> list[Holder]:
+    """Return the holders of privileges that pass the fence, without the `trusted` users and local system accounts."""
+
     def is_untrusted(account: Grantee) -> bool:
         is_system = account.user in _SYSTEM_USERS and account.host in _LOCAL_HOSTS
         return not is_system and account.user not in trusted
@@ -70,6 +73,7 @@ def _read_untrusted(server: ServerPlan, trusted: Collection[str]) -> list[Holder
 
 
 def _warning(server: ServerPlan, holders: Sequence[Holder], logged: Collection[Grantee]) -> list[str]:
+    """Return the lines of one server's warning. Only the REVOKE for a `logged` grantee goes into the binlog."""
     if server.dialect.is_mariadb:
         danger = "pass the fence or read_only, and so write to a server that is not the source"
     else:  # super_read_only stops every account

@@ -63,6 +63,11 @@ def default_statements(server: Queries) -> list[str]:
 
 
 def _statements(server: ServerPlan) -> Iterator[str]:
+    """Yield the statements that restore semi-sync and the tuned settings, start the event scheduler, and lift the
+    fence.
+
+    Each setting gets its running value back, and a persisted one also the value that it had in mysqld-auto.cnf.
+    """
     variables = server.variables
     persisted = read_persisted(server.session)
     yield "SET SESSION sql_mode = ''"
@@ -87,6 +92,7 @@ def _statements(server: ServerPlan) -> Iterator[str]:
 
 
 def _semi_sync_statements(server: ServerPlan) -> Iterator[str]:
+    """Yield the statements that turn semi-sync off, restore its options, and turn it on again if it is on now."""
     variables = server.variables
     *options, enabled = map(variables.own_name, server.dialect.semi_sync_settings)
     yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout

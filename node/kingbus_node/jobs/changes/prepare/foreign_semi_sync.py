@@ -17,6 +17,7 @@ _MANUAL: Final = "docs/reference/sources.md#other-semi-sync-replicas"
 
 
 def is_on(source: ServerPlan) -> bool:
+    """Return whether the source has semi-sync enabled."""
     return source.variables.get(f"{SEMI_SYNC}enabled") == "ON"
 
 
@@ -54,9 +55,10 @@ def refuse_takeover(source: ServerPlan, candidates: Sequence[ServerPlan], reader
     # The source only counts its semi-sync dumps, and that of a cluster of an earlier release looks like any other.
     replicas = [one for one in candidates if one.replicates_from(source)]
     asynchronous = [one for one in replicas if one.channels[0].connected and not _acknowledges(one)]
-    has_more_clients = read_semi_sync(source.session).clients > len(readers) - len(others)
+    cluster_dumps = len(readers) - len(others)
+    has_more_clients = read_semi_sync(source.session).clients > cluster_dumps
     has_absent_client = any(_acknowledges(one) and not one.channels[0].connected for one in replicas)
-    has_unnamed = len(others) > len(asynchronous)
+    has_unnamed = len(others) > len(asynchronous)  # some reader is not known to be asynchronous
     if has_more_clients or has_absent_client or (has_unnamed and is_served_by_others(source, reader)):
         enabled = source.variables.own_name(f"{SEMI_SYNC}enabled")
         raise OperationError(

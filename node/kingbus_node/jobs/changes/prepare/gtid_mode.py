@@ -26,7 +26,8 @@ from kingbus_node.jobs.changes.prepare.gtid_obstacles import application_obstacl
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import shell_words, suggest
 
 WITHOUT_GTIDS: Final = (
     "The source has no GTIDs, so the cluster will follow it by file and position. GTIDs would add failover, a switch "
@@ -45,8 +46,9 @@ _SETTINGS: Final = {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
 
 
 class GtidChange:
-    """The change of a source and of the `others`: its candidates and replicas. `cluster` reads from it, unless that is
-    None. Methods raise OperationError and ServerError.
+    """Turns GTIDs on at a source and at the `others`: its candidates and replicas. Call `plan`, and then `run`.
+
+    `cluster` reads from the source, unless that is None. Methods raise OperationError and ServerError.
     """
 
     def __init__(self, source: ServerPlan, others: Sequence[ServerPlan], cluster: ClusterView | None) -> None:
@@ -54,22 +56,25 @@ class GtidChange:
         self._others = others
         self._cluster = cluster
         self._observer = source.session.observer
+        # The servers to change, in the order in which they take each step.
         self._lacking = [server for server in (*others, source) if server.lacks_gtids]
+        # The replicas that must apply all transactions without a GTID before the last step.
         self._followers = [
             server
             for server in others
             if server.channels and not server.is_delayed and (source.lacks_gtids or server.lacks_gtids)
         ]
 
-    def plan(self, obstacles: Sequence[str]) -> bool:
+    def plan(self, obstacles: Sequence[Text]) -> bool:
         """Return whether `run` is safe. If not, add what is in the way to the servers' work. `obstacles`: those that
         the search for the replicas has met.
         """
         source = self._source
         if not self._lacking:
             return True
-        is_alone = self._cluster is None and not self._followers and not obstacles
+        is_alone = self._cluster is None and not self._followers and not obstacles  # nothing reads from the source
         is_locked = source.lacks_gtids and not may_change_settings(source.session.grants, source.dialect)
+        # Without readers, a server that cannot persist the settings simply gets them from my.cnf and a restart.
         if is_locked or (is_alone and not all(server.can_persist for server in self._lacking)):
             for server in self._lacking:
                 server.option_lines |= _SETTINGS
@@ -81,7 +86,7 @@ class GtidChange:
             return False
         found = [*obstacles, *self._find_obstacles()]
         what = f"keeps gtid_mode = {source.variables['gtid_mode']}:" if source.lacks_gtids else "has GTIDs, but"
-        source.todo += [f"{what} {obstacle}" for obstacle in found]
+        source.todo += [Message(what, " ", obstacle) for obstacle in found]
         return not found
 
     def _find_obstacles(self) -> Iterator[str]:
@@ -96,6 +101,7 @@ class GtidChange:
 
     @property
     def _needs_transaction(self) -> bool:
+        """Whether to write a first transaction with a GTID, whose arrival shows that the readers have caught up."""
         cluster = self._cluster
         if cluster is not None and (self._source.lacks_gtids or cluster.state.metadata.gtids_after_anonymous == ""):
             return True
@@ -112,30 +118,42 @@ class GtidChange:
             self._observer.note(_FOR_APPLICATIONS.format(source.address))
             # A replica gets this only at the end: it may have yet to apply a statement that this refuses.
             _set(source, enforce_gtid_consistency="ON")
+        self._raise_to_permissive()
+        self._drain()
+        permissive = [server for server in self._lacking if self._stays_permissive(server)]
+        for server in self._lacking:
+            if server not in permissive:
+                _set(server, **_SETTINGS)
+        if cluster is not None and (cluster.by_position or source.lacks_gtids):
+            self._await_cluster("report gtid_mode = ON", lambda view: not view.by_position)
+        return self._work_left(permissive)
+
+    def _raise_to_permissive(self) -> None:
+        """Take all servers to OFF_PERMISSIVE, and then to ON_PERMISSIVE. One that is further on keeps its mode."""
         for mode in GTID_MODES[1:-1]:
             for server in self._lacking:
                 if GTID_MODES.index(server.variables["gtid_mode"]) < GTID_MODES.index(mode):
                     _set(server, gtid_mode=mode)
-        self._drain()
-        left = [server for server in self._lacking if self._stays_permissive(server)]
-        for server in self._lacking:
-            if server not in left:
-                _set(server, **_SETTINGS)
-        if cluster is not None and (cluster.by_position or source.lacks_gtids):
-            self._await_cluster("report gtid_mode = ON", lambda view: not view.by_position)
-        for server in left:
+
+    def _work_left(self, permissive: Sequence[ServerPlan]) -> list[str]:
+        """Tell the user how to finish the `permissive` servers. Return the lines that servers need in my.cnf."""
+        for server in permissive:
             self._observer.note(
                 f"{server.address} is delayed, so it keeps gtid_mode = {_PERMISSIVE}, which takes both kinds of "
                 f"transaction. After its delay, run this again with --gtids --replica {shell_words(server.address)}."
             )
-        return [
-            f"Add enforce_gtid_consistency = {'OFF' if server in left else 'ON'} and gtid_mode = "
-            f"{_PERMISSIVE if server in left else GTIDS_ON} to my.cnf on {server.address}, which cannot persist them."
-            for server in self._lacking
-            if not server.can_persist
-        ]
+        left = []
+        for server in self._lacking:
+            if not server.can_persist:
+                consistency, mode = ("OFF", _PERMISSIVE) if server in permissive else ("ON", GTIDS_ON)
+                left.append(
+                    f"Add enforce_gtid_consistency = {consistency} and gtid_mode = {mode} to my.cnf on "
+                    f"{server.address}, which cannot persist them."
+                )
+        return left
 
     def _stays_permissive(self, server: ServerPlan) -> bool:
+        """Return whether a server is a delayed replica that may have yet to apply transactions without a GTID."""
         if not server.is_delayed:
             return False
         if self._source.lacks_gtids or self._cluster is None:
@@ -156,15 +174,17 @@ class GtidChange:
                 modes = (_PERMISSIVE, GTIDS_ON)
                 self._await_cluster("notice the new gtid_mode", lambda view: view.state.metadata.gtid_mode in modes)
             before = read_position(session)
-            session.run(
-                *((LOGGED, _FIRST_TRANSACTION, UNLOGGED) if session.job.changes_server else [_FIRST_TRANSACTION])
-            )
+            if session.job.changes_server:  # such a session stays out of the binlog
+                session.run(LOGGED, _FIRST_TRANSACTION, UNLOGGED)
+            else:
+                session.run(_FIRST_TRANSACTION)
             session.after_changes(lambda: self._await_arrival(read_position(session).beyond(before)))
         for server in self._lacking:
             if server is not source and not self._stays_permissive(server):
                 self._await_idle(server)
 
     def _await_arrival(self, gtids: ExecutedSet) -> None:
+        """Wait until the cluster and the replicas have the `gtids` of the first transaction."""
         source = self._source
         if not gtids:
             raise OperationError(
@@ -178,15 +198,18 @@ class GtidChange:
                 self._await_replica(server, gtids)
 
     def _await_replica(self, server: ServerPlan, gtids: ExecutedSet) -> None:
+        """Wait until a replica has applied the `gtids`, for as long as it makes progress within each timeout."""
         session = server.session
         seen = None
         while not self._wait(lambda: has_reached(read_position(session), gtids)):
-            before, seen = seen, [channel.applied for channel in read_channels(session) if channel.applying]
+            before = seen
+            seen = [channel.applied for channel in read_channels(session) if channel.applying]
             if not seen or seen == before:
                 raise self._stalled(server.address, "catch up with the source", "Check its replication")
             self._observer.note(f"{server.address} is still catching up.")
 
     def _await_idle(self, server: ServerPlan) -> None:
+        """Wait until a server has no open transaction without a GTID."""
         with naming(server.address):
             if not self._wait(lambda: read_status(server.session, [_ANONYMOUS])[_ANONYMOUS] == "0"):
                 raise self._stalled(server.address, "end its transactions without a GTID", "Commit or end them")
@@ -198,9 +221,13 @@ class GtidChange:
             return condition(self._cluster)
 
         if not self._wait(holds):
-            raise self._stalled("the cluster", what, "See `kingbus status`")
+            raise self._stalled("the cluster", what, Message("See ", suggest("status")))
 
     def _wait(self, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition, keeping the other sessions alive. Return False after the timeout. A dry run does not
+        wait.
+        """
+
         def holds() -> bool:
             for server in self._others:
                 server.session.keep_alive()
@@ -209,11 +236,12 @@ class GtidChange:
         return self._source.session.wait_for_changes(holds, _TIMEOUT)
 
     @staticmethod
-    def _stalled(who: object, what: str, remedy: str) -> OperationError:
+    def _stalled(who: object, what: str, remedy: Text) -> OperationError:
         return OperationError(
             f"{who} did not {what} within {_TIMEOUT:g} s. Until GTIDs are on, every server takes both kinds of "
-            f"transaction. {remedy}, and run the same command again",
+            "transaction",
             Reason.BUSY,
+            advice=Message(remedy, ", and run the same command again"),
         )
 
 

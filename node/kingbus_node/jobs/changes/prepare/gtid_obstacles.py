@@ -28,6 +28,7 @@ def application_obstacles(source: ServerPlan) -> Iterator[str]:
 
 
 def _unsafe_statements(source: ServerPlan) -> str:
+    """Return a phrase for the statements that the source may run, and would refuse with GTIDs; or ''."""
     if not source.dialect.has_atomic_create_select or source.variables["default_storage_engine"] != "InnoDB":
         return "CREATE TABLE … SELECT"
     if source.variables["binlog_format"] == "STATEMENT":
@@ -35,7 +36,7 @@ def _unsafe_statements(source: ServerPlan) -> str:
     if table := source.session.value(_NON_TRANSACTIONAL):
         return f"transactions that change an InnoDB table and then the non-transactional {table}"
     statement = source.session.value(_UNSAFE_CREATE)  # its table may exist only for moments
-    return statement and f"a statement that it has run: {statement}"
+    return f"a statement that it has run: {statement}" if statement else ""
 
 
 def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], cluster_uuid: str | None) -> Iterator[str]:

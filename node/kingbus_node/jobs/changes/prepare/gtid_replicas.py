@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.sessions import read_registered_replicas
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words, suggest
 
 
@@ -24,7 +24,7 @@ class FoundReplicas:
     """The replicas that are no candidates. `obstacles`: why the list may be incomplete, each with its remedy."""
 
     servers: list[ServerPlan] = field(default_factory=list)
-    obstacles: list[str] = field(default_factory=list)
+    obstacles: list[Text] = field(default_factory=list)
 
 
 def find_replicas(
@@ -45,35 +45,37 @@ def find_replicas(
             found.servers.append(server)
             if not server.channels:  # a mistyped address must not change another application's server
                 found.obstacles.append(f"{server.address} is no replica. Correct or leave out that --replica")
-    if not source.lacks_gtids:
+    if not source.lacks_gtids:  # its mode does not change, so no other replica can stop
         return found
     known |= {name.lower() for name in request.ignored_replicas}
     if cluster is not None:
         known.add(cluster.view.state.metadata.cluster_uuid)
-        if cluster.silent:
-            names = ", ".join(cluster.silent)
-            found.obstacles.append(f"{names} did not respond, and may have replicas. Start or remove that node")
-        unnamed = [one for one in cluster.readers if one.uuid and one.uuid.lower() not in known]
-        found.obstacles += _describe_readers(unnamed, source.address.port)
+        found.obstacles += _cluster_obstacles(cluster, known, source.address.port)
     everyone = [*servers, *found.servers]
     for server in everyone:
         expected = sum(one.replicates_from(server) and one.channels[0].connected for one in everyone)
-        expected += server is source and cluster is not None
+        if server is source and cluster is not None:
+            expected += 1  # the cluster itself
         found.obstacles += _unknown_replicas(server, expected, known)
     return found
 
 
-def _describe_readers(readers: Sequence[Replica], default_port: int) -> Iterator[str]:
-    """Yield the obstacles for the cluster's readers that seem to be MySQL servers, and that the user has not named."""
+def _cluster_obstacles(cluster: RunningCluster, known: Collection[str], default_port: int) -> Iterator[Text]:
+    """Yield the obstacles for silent nodes, and for the readers that have a UUID, as MySQL servers do, which is not
+    `known`. `default_port` is assumed for a reader that reports none.
+    """
+    if cluster.silent:
+        yield f"{', '.join(cluster.silent)} did not respond, and may have replicas. Start or remove that node"
+    readers = [one for one in cluster.readers if one.uuid and one.uuid.lower() not in known]
     options = []
     for reader in readers:
         host = Address.parse(reader.host).host
         if reader.connected:
             options += ["--replica", str(Address(host, reader.report_port or default_port))]
         else:  # its address may be another machine's by now
-            yield (
-                f"the cluster's replica {reader.id} at {host} is not connected. Start it, or if it is gone, run "
-                f"{suggest('replicas forget', reader.id)}"
+            yield Message(
+                f"the cluster's replica {reader.id} at {host} is not connected. Start it, or if it is gone, run ",
+                suggest("replicas forget", reader.id),
             )
     if options:
         names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.connected)

@@ -24,6 +24,8 @@ from kingbus_node.jobs.changes.prepare.accounts import node_privileges
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 REPLICATION_TIMEOUT: Final = 15.0
@@ -32,13 +34,17 @@ _FIRST_PAUSE: Final = 0.2
 
 
 class _Origin(Enum):
-    NAMED = auto()
-    GROUP = auto()
-    REGISTERED = auto()
+    """The way in which a member's address became known."""
+
+    NAMED = auto()  # by the user, with --member
+    GROUP = auto()  # by the source's Group Replication or Galera cluster
+    REGISTERED = auto()  # by a replica itself, at the source
     GUESSED = auto()  # the host from which a replica connects, with the port of one that reports no host
 
 
 class _Outcome(Enum):
+    """The result of the last login to a member with the nodes' account."""
+
     UNVISITED = auto()
     READY = auto()
     DENIED = auto()  # it lacks the account or its privileges, or has another password for it
@@ -47,6 +53,13 @@ class _Outcome(Enum):
 
 @dataclass(slots=True)
 class _Member:
+    """A server that may become the primary.
+
+    :ivar problem: why the login has failed
+    :ivar key: its RSA public key, once a login has shown it
+    :ivar group: its group, if that is the source's
+    """
+
     origin: _Origin
     address: Address  # without a host, for a replica that reports none
     identity: ServerIdentity | None = None
@@ -79,6 +92,7 @@ class Members:
                 self._members.append(member)
 
     def _find_replicas(self, cluster_id: int) -> list[_Member]:
+        """Return the source's registered replicas except the cluster, and guess addresses for those without one."""
         session = self._source.session
         try:
             registered = read_replica_addresses(session)
@@ -86,11 +100,16 @@ class Members:
             return []
         dumps = [(dump.user, dump.host.rpartition(":")[0] or dump.host) for dump in read_binlog_readers(session)]
         cluster_hosts = {host for user, host in dumps if user == self._account.user}
+
+        def is_cluster(server_id: int, host: str) -> bool:
+            # Toward MariaDB, a cluster adds a multiple of `STRIDE` to its id.
+            has_its_id = (server_id - cluster_id) % STRIDE == 0
+            return has_its_id or (server_id >= STRIDE and host in cluster_hosts)
+
         replicas = [
             _Member(_Origin.REGISTERED, address, identity)
             for identity, address in registered
-            if (identity.server_id - cluster_id) % STRIDE
-            and not (identity.server_id >= STRIDE and address.host in cluster_hosts)
+            if not is_cluster(identity.server_id, address.host)
         ]
         # On Kubernetes the operator chooses the cluster's id, and the cluster reports no host.
         self._may_list_cluster = bool(cluster_hosts) and len(replicas) == len(registered)
@@ -117,6 +136,7 @@ class Members:
             source.session.observer.note(f"Warning: {source.address} {warning}.")
 
     def _if_same(self, group: Group | None) -> Group | None:
+        """Return a group if it is the source's, and otherwise None."""
         own = self._source.group
         return group if group is not None and own is not None and group.name == own.name else None
 
@@ -130,7 +150,8 @@ class Members:
         if self._members:
             self._source.session.observer.step(f"Look for the account {self._account.user} on the other members")
         for _ in polling(REPLICATION_TIMEOUT, _pause_after, self._source.session.tick):
-            if not (self._visit_all() and is_coming and self._unconfirmed()):
+            was_denied = self._visit_all()
+            if not (was_denied and is_coming and self._unconfirmed()):
                 break
 
     def _visit_all(self) -> bool:
@@ -142,17 +163,23 @@ class Members:
         return any(member.outcome is _Outcome.DENIED for member in self._members)
 
     def _visit(self, member: _Member) -> None:
+        """Log in to a member with the nodes' account, and record the outcome in it."""
         try:
             with contextlib.closing(self._login.connect(member.address)) as connection:
                 wanted = node_privileges(connection.dialect, self._account, failover=False)
                 if missing := read_grants(connection).missing(wanted):
-                    member.outcome, member.problem = _Outcome.DENIED, f"it lacks {', '.join(missing)} there"
+                    member.outcome = _Outcome.DENIED
+                    member.problem = f"it lacks {', '.join(missing)} there"
                     return
-                member.identity, member.key = read_identity(connection), check.public_key(connection)
-                member.group, member.outcome = self._if_same(read_group(connection)), _Outcome.READY
+                identity = read_identity(connection)
+                member.key = check.public_key(connection)
+                member.identity = identity
+                member.group = self._if_same(read_group(connection))
+                member.outcome = _Outcome.READY
         except ServerError as error:
             is_denied = isinstance(error, Refused) and error.code in UNKNOWN_LOGIN
-            member.outcome, member.problem = _Outcome.DENIED if is_denied else _Outcome.UNREACHABLE, str(error)
+            member.outcome = _Outcome.DENIED if is_denied else _Outcome.UNREACHABLE
+            member.problem = str(error)
 
     @property
     def keys(self) -> dict[Address, str]:
@@ -163,23 +190,25 @@ class Members:
         """Return the members that are not known to have the account, under this or another address."""
         ready = [member for member in self._members if member.outcome is _Outcome.READY]
         identities = {member.identity for member in ready}
-        source = self._source
-        # The members of a Galera cluster may share one server_id.
-        servers = [(source.group, source.identity), *((member.group, member.identity) for member in ready)]
-        reached = {group.member or identity for group, identity in servers if group is not None}
-        is_open = {
-            _Origin.NAMED: True,
-            _Origin.GROUP: len(reached) < len(self._in_group),
-            _Origin.REGISTERED: True,
-            _Origin.GUESSED: False,
-        }
+        origins = [_Origin.NAMED, _Origin.REGISTERED]  # a guessed address need not be a member's
+        if not self._covers_group(ready):
+            origins.append(_Origin.GROUP)
         left = [
             member
             for member in self._members
-            if member.outcome is not _Outcome.READY and is_open[member.origin] and member.identity not in identities
+            if member.outcome is not _Outcome.READY and member.origin in origins and member.identity not in identities
         ]
         hostless = [member for member in left if not member.address.host]
-        return [member for member in left if not (self._may_list_cluster and [member] == hostless)]
+        if self._may_list_cluster and len(hostless) == 1:  # that one is the cluster itself
+            left.remove(hostless[0])
+        return left
+
+    def _covers_group(self, ready: Sequence[_Member]) -> bool:
+        """Return whether the source and the `ready` members are the whole group, whatever their addresses."""
+        servers = [(self._source.group, self._source.identity), *((one.group, one.identity) for one in ready)]
+        # The members of a Galera cluster may share one server_id.
+        reached = {group.member or identity for group, identity in servers if group is not None}
+        return len(reached) >= len(self._in_group)
 
     def report(self, *, needs_keys: bool) -> list[str]:
         """Say what the visits have shown. Return the work that is left on the members that the user has named."""
@@ -204,12 +233,17 @@ class Members:
         others = [address for address in reached if address in self._in_group]
         if others and len(endpoints) == 1 and endpoints[0] in self._in_group:
             self._source.session.observer.note(
-                f"Warning: source.endpoints has only the member {endpoints[0]}, so the cluster stops while that one is "
-                f"down. Set it to [{', '.join(map(str, (*endpoints, *others)))}] before the nodes first start, or "
-                "later give these to `kingbus source switch`."
+                Message(
+                    f"Warning: source.endpoints has only the member {endpoints[0]}, so the cluster stops while that "
+                    f"one is down. Set it to [{', '.join(map(str, (*endpoints, *others)))}] before the nodes first "
+                    "start, or later give these to ",
+                    suggest("source switch"),
+                    ".",
+                )
             )
 
     def _describe(self, member: _Member, *, needs_keys: bool) -> Iterator[str]:
+        """Yield the sentences on an unconfirmed member. `needs_keys`: the nodes can log in only with its public key."""
         user = self._account.user
         if member.outcome is _Outcome.DENIED:
             yield f"{member.address} does not accept the account {user} ({member.problem})."

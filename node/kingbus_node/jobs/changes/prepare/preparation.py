@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from functools import partial
 from typing import Final
 
@@ -47,10 +48,18 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.plugin_settings import restore_settings
 from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _DEFAULT_SERVER_ID: Final = 1
 _START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
+
+
+class Prerequisite(StrEnum):
+    """A thing that failover needs, and that the DBA must provide first. The values are shown to the user."""
+
+    GTIDS = "GTIDs"
+    SEMI_SYNC_PLUGIN = "the semi-sync plugin"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,32 +70,41 @@ class PrepareResult:
     servers: Sequence[ServerPlan]
     empty: Sequence[Address] = ()  # candidates to fill
     direct: Sequence[Address] = ()  # candidates that replicate from the source instead of the cluster
-    awaits: str = ""  # if nothing was changed: the thing that failover needs, and that the DBA must provide first
-    elsewhere: Sequence[str] = ()  # the work that is left on members and replicas, in sentences
+    awaits: Prerequisite | None = None  # if one is missing, nothing was changed
+    elsewhere: Sequence[Text] = ()  # the work that is left on members and replicas, in sentences
     is_running: bool = False  # whether the cluster of these files runs
 
-    def work_left(self, *, on_source: bool = True) -> Iterator[str]:
-        """Yield the instructions for the DBA, line by line."""
-        for server in self.servers if on_source else self.servers[1:]:
-            if server.provider is not None:
-                yield from console_lines(server.provider, server.address, server.option_lines)
-            elif server.option_lines:
-                yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
-                yield from (f"    {line}" for line in option_file_lines(server.option_lines))
-            if server is self.servers[0] and "init_connect" in server.option_lines:
-                names = ", ".join(name for name in _START_FENCED if name in server.option_lines)
-                yield (
-                    f"With the lines for {names}, {server.address} admits applications only while it has a cluster "
-                    "with failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server "
-                    "is in use, add these lines once the nodes run."
-                )
-            yield from (f"{server.address} {work}." for work in server.todo)
+    def work_left(self, *, on_source: bool = True) -> Iterator[Text]:
+        """Yield the instructions for the DBA, line by line. Without `on_source`, leave out those for the source."""
+        source, *candidates = self.servers
+        if on_source:
+            yield from _work_on(source, is_source=True)
+        for server in candidates:
+            yield from _work_on(server, is_source=False)
         yield from self.elsewhere
         if self.awaits:
             yield (
                 f"Failover needs {self.awaits}, so no server and no file was changed. Run this command again after "
                 "that."
             )
+
+
+def _work_on(server: ServerPlan, *, is_source: bool) -> Iterator[Text]:
+    """Yield the lines that say which settings a server still needs, and then its other work."""
+    if server.provider is not None:
+        yield from console_lines(server.provider, server.address, server.option_lines)
+    elif server.option_lines:
+        yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
+        yield from (f"    {line}" for line in option_file_lines(server.option_lines))
+    if is_source and "init_connect" in server.option_lines:
+        names = ", ".join(name for name in _START_FENCED if name in server.option_lines)
+        yield (
+            f"With the lines for {names}, {server.address} admits applications only while it has a cluster "
+            "with failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server "
+            "is in use, add these lines once the nodes run."
+        )
+    for work in server.todo:
+        yield Message(f"{server.address} ", work, ".")
 
 
 def prepare_source(context: JobContext, request: PrepareRequest) -> PrepareResult:
@@ -116,7 +134,25 @@ def prepare_servers(context: JobContext, request: PrepareRequest, files: Cluster
         return preparation.run()
 
 
+@dataclass(frozen=True, slots=True)
+class _FailoverPlan:
+    """The changes for failover that have passed all checks. Each server's settings are in its own `ServerPlan`.
+
+    :ivar reader: the account that reads the binlog
+    :ivar admin: the account that manages the servers
+    :ivar account_statements: for each server in its order, the statements that set up those accounts, by user
+    :ivar gtids: the change that turns GTIDs on, or None if the source has them, but another server cannot get them
+    """
+
+    reader: NodeAccount
+    admin: NodeAccount
+    account_statements: Sequence[Mapping[str, Sequence[str]]]
+    gtids: GtidChange | None
+
+
 class _Preparation:
+    """Prepares the `servers`, of which the first is the source. `open_server` logs in to a further replica."""
+
     def __init__(
         self,
         request: PrepareRequest,
@@ -133,7 +169,7 @@ class _Preparation:
         self._taken = {number for server in servers for number in check.used_server_ids(server.session)}
         self._is_running = files.exists and read_user(files.config.source) in self._source.readers()
         self._cluster: RunningCluster | None = None
-        self._no_answer = ""  # why a cluster that runs could not be asked
+        self._no_answer: Text = ""  # why a cluster that runs could not be asked
 
     def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
@@ -149,19 +185,24 @@ class _Preparation:
         except (OperationError, AdminError) as error:
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
-            self._no_answer = str(error) if self._is_running else ""
+            self._no_answer = Message(error) if self._is_running else ""
         else:
-            self._cluster, self._is_running = cluster, self._files.exists
+            self._cluster = cluster
+            self._is_running = self._files.exists
             self._taken |= set(cluster.view.replicas.values())
 
     def run(self) -> PrepareResult:
+        """Plan the configuration and the accounts, refuse unsuitable servers, and prepare with or without failover."""
         request = self._request
         files = self._files
         source = self._source
         is_new = not files.exists
         listed = () if is_new else files.config.source.servers
         had_failover = not is_new and files.config.source.failover.mode != "off"
-        knows_rejoin = self._cluster.knows_rejoin if self._cluster else not (files.hosts or self._is_running)
+        if self._cluster is not None:
+            knows_rejoin = self._cluster.knows_rejoin
+        else:  # nodes that cannot be asked may be of any release
+            knows_rejoin = not (files.hosts or self._is_running)
         configuration.plan_configuration(files, request, source, self._taken, knows_rejoin=knows_rejoin)
         if not knows_rejoin:
             self._warn_of_earlier_nodes(had_failover=had_failover)
@@ -180,6 +221,7 @@ class _Preparation:
         return replace(result, is_running=self._is_running)
 
     def _without_failover(self, reader: NodeAccount) -> PrepareResult:
+        """Prepare a source that Kingbus only reads from. Its account reaches the other members through the binlog."""
         request = self._request
         files = self._files
         source = self._source
@@ -203,6 +245,7 @@ class _Preparation:
         return PrepareResult(files, self._servers, elsewhere=[*on_replicas, *(left or ())])
 
     def _with_failover(self, reader: NodeAccount, admin: NodeAccount) -> PrepareResult:
+        """Prepare the source and its candidates. If failover lacks a prerequisite, change nothing."""
         files = self._files
         source = self._source
         detached = [server for server in self._candidates if not server.channels]
@@ -211,12 +254,23 @@ class _Preparation:
         gtids = self._plan_gtids()
         risks = list(self._plugin_risks())
         if source.lacks_gtids and gtids is None:
-            return PrepareResult(files, self._servers, awaits="GTIDs", elsewhere=risks)
+            return PrepareResult(files, self._servers, awaits=Prerequisite.GTIDS, elsewhere=risks)
         if risks:
-            return PrepareResult(files, self._servers, awaits="the semi-sync plugin", elsewhere=risks)
+            return PrepareResult(files, self._servers, awaits=Prerequisite.SEMI_SYNC_PLUGIN, elsewhere=risks)
+        plan = self._plan_failover(reader, admin, gtids)
+        on_replicas = self._carry_out(plan)
+        self._check_retention()
+        self._advise_on_failover(reader, admin)
+        direct = [server.address for server in self._candidates if server.replicates_from(source)]
+        return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=on_replicas)
+
+    def _plan_failover(self, reader: NodeAccount, admin: NodeAccount, gtids: GtidChange | None) -> _FailoverPlan:
+        """Plan the accounts, keys and parallel apply, and warn of what weakens a failover. This changes nothing."""
+        source = self._source
         self._check_source(reader)
         account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
-        self._plan_keys(files, {one.address: check.public_key(one.session) for one in self._servers}, reader, admin)
+        keys = {server.address: check.public_key(server.session) for server in self._servers}
+        self._plan_keys(self._files, keys, reader, admin)
         for server in self._servers:
             with naming(server.address):
                 server.plan_parallel_apply()
@@ -226,27 +280,32 @@ class _Preparation:
         for channel in source.channels:
             problem = describe_leftover_channel(source.dialect, channel.name, channel.address)
             self._observer.note_once(f"Warning: {source.address} {problem};")
+        return _FailoverPlan(reader, admin, account_statements, gtids)
 
+    def _carry_out(self, plan: _FailoverPlan) -> list[str]:
+        """Store the passwords, change the servers, list the candidates in the files, and log in as the nodes will.
+
+        Return the work that turning GTIDs on has left.
+        """
+        files = self._files
         self._write(files, files.write_without_failover)
-        for server, statements in zip(self._servers, account_statements, strict=True):
+        for server, statements in zip(self._servers, plan.account_statements, strict=True):
             with naming(server.address):
                 self._set_up_failover(server, statements)
-        on_replicas = gtids.run() if gtids else []
-        self._switch_to_auto_position(has_gtids=gtids is not None)
-        is_held = self._request.awaits_restarts and self._candidates[0].option_lines
-        if files.changes and self._request.lists_candidates and not is_held:
-            source.session.after_changes(files.write)
+        left = [] if plan.gtids is None else plan.gtids.run()
+        self._switch_to_auto_position(has_gtids=plan.gtids is not None)
+        awaits_restart = self._request.awaits_restarts and self._candidates[0].option_lines
+        if files.changes and self._request.lists_candidates and not awaits_restart:
+            self._source.session.after_changes(files.write)
         for server in self._servers:
             with naming(server.address):
-                server.session.after_changes(partial(self._check, server, reader, admin))
-        self._check_retention()
-        self._advise_on_failover(reader, admin)
-        direct = [server.address for server in self._candidates if server.replicates_from(source)]
-        return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=on_replicas)
+                server.session.after_changes(partial(self._check, server, plan.reader, plan.admin))
+        return left
 
     # Plans, which change nothing
 
     def _refuse_unsuitable(self, *, failover: bool) -> None:
+        """Refuse a server of another flavor than the source's, and with `failover` one that is too old for that."""
         source = self._source
         for server in self._servers:
             dialect = server.dialect
@@ -264,6 +323,7 @@ class _Preparation:
                 raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
 
     def _is_replaced(self, server: ServerPlan) -> bool:
+        """Return whether the caller will delete this server's data, so that it counts as empty."""
         return self._request.replaces_data and server.address in self._request.candidates
 
     def _reads_cluster(self, server: ServerPlan) -> bool:
@@ -275,6 +335,9 @@ class _Preparation:
         return names == [view.name_for(server.dialect)] and server.identity.server_id in view.replicas.values()
 
     def _warn_of_earlier_nodes(self, *, had_failover: bool) -> None:
+        """Warn that the nodes may not know ``source.failover.rejoin``: if the user asks for it, or failover starts
+        without it.
+        """
         failover = self._files.config.source.failover
         if self._request.rejoin not in (None, "manual"):
             self._observer.note_once(
@@ -282,8 +345,12 @@ class _Preparation:
             )
         elif not had_failover and failover.mode != "off" and failover.rejoin == "manual" and not self._request.rejoin:
             self._observer.note_once(
-                "A former source will not rejoin by itself, because a node may be of an earlier release. If none is, "
-                "run `kingbus source prepare` with --rejoin clean."
+                Message(
+                    "A former source will not rejoin by itself, because a node may be of an earlier release. If none "
+                    "is, run ",
+                    suggest("source prepare"),
+                    " with --rejoin clean.",
+                )
             )
 
     def _plan_gtids(self) -> GtidChange | None:
@@ -296,8 +363,11 @@ class _Preparation:
         if self._no_answer and source.lacks_gtids:
             found.obstacles.clear()  # without the cluster's answer, it would count as an unknown replica itself
             found.obstacles.append(
-                f"the cluster reads from it, and could not be asked for its replicas ({self._no_answer}). Run "
-                f"`. {shell_words(self._files.directory)}/env`, or give --admin"
+                Message(
+                    "the cluster reads from it, and could not be asked for its replicas (",
+                    self._no_answer,
+                    f"). Run `. {shell_words(self._files.directory)}/env`, or give --admin",
+                )
             )
         elif source.lacks_gtids and cluster is None and self._files.hosts:
             self._observer.note("No node is running, so only the replicas that you name with --replica get GTIDs.")
@@ -305,6 +375,11 @@ class _Preparation:
         return gtids if gtids.plan(found.obstacles) else None
 
     def _plan_semi_sync(self, reader: NodeAccount, admin: NodeAccount | None, *, is_new: bool) -> None:
+        """Leave the source's semi-sync to the other replicas that serve it.
+
+        Failover would take it over, so it is refused, unless it already manages the source. Without failover, a new
+        cluster is set not to acknowledge, and the user learns what the cluster will do.
+        """
         source = self._source
         user = None if is_new else reader.user
         if admin is not None:
@@ -316,20 +391,26 @@ class _Preparation:
                 self._files.change_source(lambda settings: settings.update(semi_sync=False))
             self._observer.note(foreign_semi_sync.describe(source, self._files.config.source, has_others=has_others))
 
-    def _plugin_risks(self) -> Iterator[str]:
+    def _plugin_risks(self) -> Iterator[Text]:
+        """Yield a sentence for each server that lacks the semi-sync plugin, and could hang while it installs it."""
         for server in self._servers:
             with naming(server.address):
                 if not server.has_semi_sync and (risk := install_risk(server.session, SEMI_SYNC)):
-                    yield f"{risk}."
+                    yield Message(risk, ".")
 
     def _check_source(self, reader: NodeAccount) -> None:
-        """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change."""
+        """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change.
+
+        Skip them if the source would fail them until it has its planned settings, or if a running cluster has passed
+        them.
+        """
         source = self._source
         if not source.option_lines and "server_id" not in source.persist and reader.user not in source.readers():
             with contextlib.closing(source.session.login.connect(source.address)) as connection:
                 check.check_source(connection, self._files.config.source)
 
     def _plan_failover_off(self, admin: NodeAccount) -> None:
+        """Add the script that restores each server's settings, unless it exists, or failover has changed them."""
         for server in self._servers:
             path = self._files.directory / failover_off.file_name(server.address)
             with naming(server.address):
@@ -352,6 +433,10 @@ class _Preparation:
             )
 
     def _plan_settings(self, admin: NodeAccount | None, empty: Sequence[ServerPlan]) -> None:
+        """Plan each server's settings, and a new server_id for one that has the cluster's or an earlier server's.
+
+        `admin` is None without failover. The `empty` servers also give up the default id.
+        """
         config = self._files.config
         clashing = {config.source.server_id, config.serve.server_id}
         uuids = set()
@@ -359,9 +444,8 @@ class _Preparation:
             with naming(server.address):
                 server.plan_settings(None if admin is None else admin.user)
             # A server that this run does not name may have the default id.
-            server.plan_server_id(
-                clashing | ({_DEFAULT_SERVER_ID} if server in empty else set()), self._taken | clashing
-            )
+            unwanted = clashing | {_DEFAULT_SERVER_ID} if server in empty else clashing
+            server.plan_server_id(unwanted, self._taken | clashing)
             clashing.add(server.server_id)
             if (uuid := server.identity.uuid) and uuid in uuids:
                 server.todo.append(
@@ -387,6 +471,7 @@ class _Preparation:
     # Changes
 
     def _write(self, files: ClusterFiles, write: Callable[[], None]) -> None:
+        """Announce the changed files, and store them with `write`, except in a dry run."""
         named: list[object] = [
             one for one in files.changes if self._request.lists_candidates or one.name != CONFIGURATION
         ]
@@ -399,7 +484,8 @@ class _Preparation:
         for note in files.notes:
             self._observer.note_once(note)
 
-    def _set_up_failover(self, server: ServerPlan, account_statements: dict[str, list[str]]) -> None:
+    def _set_up_failover(self, server: ServerPlan, account_statements: Mapping[str, Sequence[str]]) -> None:
+        """Give one server the accounts, the semi-sync plugin, the planned settings and parallel apply."""
         restore_settings(server.session)
         for user, statements in account_statements.items():
             self._observer.check_interrupt()
@@ -419,6 +505,7 @@ class _Preparation:
             change(server.session, server.persist, persist=True)
 
     def _switch_to_auto_position(self, *, has_gtids: bool) -> None:
+        """Let the candidates that read the cluster by position go by GTID. `has_gtids`: all servers have GTIDs now."""
         for server in self._candidates:
             if self._cluster is not None and (has_gtids or not server.lacks_gtids):
                 if auto_position.can_switch(server, self._cluster.view):
@@ -426,8 +513,12 @@ class _Preparation:
                         auto_position.switch(server, self._cluster.view)
             elif self._no_answer and any(not channel.by_gtid for channel in server.channels):
                 self._observer.note(
-                    f"Warning: {server.address} still replicates by position, because the cluster could not be asked "
-                    f"({self._no_answer})."
+                    Message(
+                        f"Warning: {server.address} still replicates by position, because the cluster could not be "
+                        "asked (",
+                        self._no_answer,
+                        ").",
+                    )
                 )
 
     def _record_members(self, members: Members, account: SharedAccount, reader: NodeAccount) -> list[str]:
@@ -450,6 +541,7 @@ class _Preparation:
     # Checks of the result
 
     def _advise_on_failover(self, reader: NodeAccount, admin: NodeAccount) -> None:
+        """Warn of accounts that pass the fence and of other formats than ROW, and recommend the shutdown hook."""
         if not self._request.lists_candidates:  # the caller prepares them again, once a fill has replaced the accounts
             return
         for line in account_warnings(self._servers, (reader.user, admin.user)):
@@ -461,6 +553,10 @@ class _Preparation:
         self._observer.note(shutdown_hook_advice(on_kubernetes=has_manifests or isinstance(files, SpecFiles)))
 
     def _check_retention(self) -> None:
+        """Say how long the source keeps its binlogs, and so how long the cluster may be away.
+
+        If the source keeps none, the DBA must change that, so it is added to the source's work.
+        """
         source = self._source
         if "log_bin" in source.option_lines:
             return

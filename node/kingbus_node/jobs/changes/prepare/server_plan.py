@@ -20,6 +20,7 @@ from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessi
 from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH
 from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_set_up
+from kingbus_node.util.problems import Text
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
@@ -30,12 +31,16 @@ _OPTION_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n", "\
 class ServerPlan:
     """The changes that the source or a candidate needs. Methods raise ServerError.
 
-    `variables`, `identity`, `access` and `channels` are the facts from before any change. `group`: the group that it is
-    in at present. `provider`: the provider that runs it, if that is a known one.
+    `variables`, `identity`, `access` and `channels` are the facts from before any change.
 
-    `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
-    is left to the DBA, each to follow the server's name. `parallel`: the change that lets it keep pace, and
-    `parallel_lines`: the lines for my.cnf that keep that change, if the server needs no restart for other lines.
+    :ivar group: the Group Replication or Galera cluster that it is in at present
+    :ivar provider: the cloud provider that runs it, if that is a known one
+    :ivar can_persist: the DBA's account can change its settings with SET PERSIST
+    :ivar persist: the settings to change now
+    :ivar option_lines: the settings that need my.cnf and a restart
+    :ivar todo: other work that is left to the DBA, each as a phrase that follows the server's name
+    :ivar parallel: the change that lets it keep pace with the source
+    :ivar parallel_lines: the lines for my.cnf that keep that change, if the server needs no restart for other lines
     """
 
     def __init__(self, session: DbaSession) -> None:
@@ -51,7 +56,7 @@ class ServerPlan:
         self.can_persist = may_change_settings(session.grants, self.dialect) and session.can_persist
         self.persist: dict[str, str] = {}
         self.option_lines: dict[str, str] = {}
-        self.todo: list[str] = []
+        self.todo: list[Text] = []
         self.parallel = ParallelChange()
         self.parallel_lines: dict[str, str] = {}
 
@@ -86,6 +91,7 @@ class ServerPlan:
         return has_fence or self._is_polled(admin)
 
     def _is_polled(self, admin: str) -> bool:
+        """Return whether a leader watches it now, which shows as a session of the account `admin`."""
         return any(session.user == admin for session in read_sessions(self.session))
 
     def replicates_from(self, source: ServerPlan) -> bool:
@@ -95,7 +101,8 @@ class ServerPlan:
         """Find the missing settings, except for GTIDs and the server_id, which depend on the other servers. `admin` is
         the account that manages it, or None without failover.
         """
-        for name in self.dialect.required_for_failover if admin else ("log_bin",):
+        required = self.dialect.required_for_failover if admin else ("log_bin",)
+        for name in required:
             if name != "gtid_mode" and self.variables.get(name) != "ON":
                 self.option_lines[name] = "binlog" if name == "log_bin" else "ON"
         if "log_bin" in self.option_lines and self.variables["binlog_format"] != "ROW":
@@ -143,7 +150,8 @@ class ServerPlan:
         if "init_connect" in changed and self._is_polled(admin):
             # A cluster has unfenced it, which hides how it started. The cluster's status knows that.
             actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
-            actual["init_connect"], changed = wanted["init_connect"], frozenset()
+            actual["init_connect"] = wanted["init_connect"]
+            changed = frozenset()
         lines = {name: value for name, value in wanted.items() if actual[name] != value or name in changed}
         if "event_scheduler" in lines and scheduler:  # only the fence tells the cluster to turn it on again
             lines["init_connect"] = wanted["init_connect"]
@@ -159,7 +167,11 @@ class ServerPlan:
         self._change("server_id", str(next(number for number in range(start, STRIDE) if number not in taken)))
 
     def _change(self, name: str, value: str) -> None:
-        (self.persist if self.can_persist else self.option_lines)[name] = value
+        """Plan a setting: with SET PERSIST if the server can, and otherwise as a line for my.cnf."""
+        if self.can_persist:
+            self.persist[name] = value
+        else:
+            self.option_lines[name] = value
 
     @property
     def has_semi_sync(self) -> bool:
@@ -167,6 +179,7 @@ class ServerPlan:
 
 
 def _present_group(session: DbaSession) -> Group | None:
+    """Return the server's group, unless it has left that: it is not online there, and knows no members."""
     group = read_group(session)
     return group if group is not None and (group.is_online or read_members(session, group)) else None
 

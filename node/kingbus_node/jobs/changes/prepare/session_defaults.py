@@ -20,6 +20,7 @@ def differing_session_defaults(source: Mapping[str, str], candidate: Mapping[str
 
 
 def _effective(variables: Mapping[str, str], name: str) -> str:
+    """Return a variable's value in a form that is equal on two servers if it has the same effect there."""
     value = variables[name]
     if name == "init_connect":
         return own_statements(value)

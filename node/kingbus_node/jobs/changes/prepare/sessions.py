@@ -18,6 +18,7 @@ from kingbus_node.dbserver.facts.group import read_group
 from kingbus_node.dbserver.facts.management import read_management
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 
 _LOCK: Final = "kingbus_prepare"
 _WITHOUT_FAILOVER: Final = "leave out --candidate and --failover, and source.failover in kingbus.yaml"
@@ -25,11 +26,11 @@ _WITHOUT_FAILOVER: Final = "leave out --candidate and --failover, and source.fai
 
 @contextlib.contextmanager
 def naming(address: Address) -> Iterator[None]:
-    """Name the server in its errors."""
+    """Turn a ServerError in the block into an OperationError that names the server."""
     try:
         yield
     except ServerError as error:
-        raise OperationError(f"{address}: {error}") from error
+        raise OperationError(str(address), cause=error) from error
 
 
 @contextlib.contextmanager
@@ -49,12 +50,10 @@ def open_servers(
         mark = f"{_LOCK}_{secrets.token_hex(8)}"
         for address in addresses:
             with naming(address):
+                own_login = logins.get(address, login) if logins else login
                 with first_login():
-                    session = stack.enter_context(
-                        contextlib.closing(
-                            _log_in((logins or {}).get(address, login), address, observer, failover=failover)
-                        )
-                    )
+                    session = _log_in(own_login, address, observer, failover=failover)
+                stack.callback(session.close)
                 _lock(session, mark)
                 server = ServerPlan(session)
             if failover and server.group is not None:
@@ -77,6 +76,7 @@ def open_replica(address: Address, login: Login, observer: Observer, stack: cont
 
 
 def _log_in(login: Login, address: Address, observer: Observer, *, failover: bool) -> DbaSession:
+    """Open a session. If the account could never manage the server, as at a provider, advise leaving failover out."""
     try:
         return DbaSession(login, address, observer, job=Job.PREPARE if failover else Job.ATTACH)
     except OperationError as error:
@@ -88,15 +88,23 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
             raise
         problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"
         if management.provider is None:
-            remedy = f"On a provider's server no account may, so {_WITHOUT_FAILOVER}. On your own server: {error}"
+            remedy = Message(
+                f"On a provider's server no account may, so {_WITHOUT_FAILOVER}. On your own server: ", error
+            )
         else:
-            remedy = f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
-        raise OperationError(f"{problem}. Nothing was changed. {remedy}", Reason.PRIVILEGES) from error
+            remedy = Message(
+                f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
+            )
+        raise OperationError(Message(f"{problem}. Nothing was changed. ", remedy), Reason.PRIVILEGES) from error
 
 
 def _lock(session: DbaSession, mark: str) -> None:
+    """Keep other commands away from the server, and refuse one that this run has already opened.
+
+    `mark` is a lock name that only this run uses, so a server that is named twice already has it taken.
+    """
     is_new = get_lock(session, mark, 0)
-    if is_new is None and read_group(session) is not None:
+    if is_new is None and read_group(session) is not None:  # None: the server has no named locks
         return  # a group has no candidates, and no other Kingbus command changes its members
     if is_new is False:
         raise OperationError(

@@ -51,6 +51,7 @@ class SharedAccount:
             self._plan_logged(members)
 
     def _plan_local(self, obstacle: str) -> None:
+        """Plan the account outside the binlog, on a source that cannot log it because of `obstacle`."""
         source = self._source
         user = self._account.user
         if not (statements := plan_accounts(source, [self._account], failover=False).get(user)):
@@ -68,6 +69,11 @@ class SharedAccount:
         )
 
     def _plan_logged(self, members: Members) -> None:
+        """Plan the statements that create the account and grant its privileges through the binlog.
+
+        A complete account is sent again if a member may lack it, or if it cannot read the binlog retention of RDS, but
+        only if the DBA's account may grant its privileges.
+        """
         source = self._source
         session = self._session
         account = self._account
@@ -99,7 +105,11 @@ class SharedAccount:
             ]
 
     def _plan_unshared(self, missing: Sequence[str], members: Members) -> None:
-        """Log nothing: a GRANT alone would create the account without a password on a replica that lacks it."""
+        """Plan for an existing account on a server that is too old to log its creation. `missing` are its lacking
+        privileges.
+
+        Log nothing: a GRANT alone would create the account without a password on a replica that lacks it.
+        """
         source = self._source
         user = self._account.user
         problem = f"{source.address} is too old to send the existing account {user} to its replicas"
@@ -122,9 +132,10 @@ class SharedAccount:
         kind, *values = self._session.query(f"SELECT ssl_type, {columns} FROM mysql.user WHERE {where}")[0]
         named = zip(("CIPHER", "ISSUER", "SUBJECT"), values, strict=True)
         options = _REQUIREMENTS.get(str(kind)) or " AND ".join(f"{word} {quote(text)}" for word, text in named if text)
-        return options and f" REQUIRE {options}"
+        return f" REQUIRE {options}" if options else ""
 
     def create(self) -> None:
+        """Run the planned statements, if there are any. A refused grant for the binlog retention is only a warning."""
         if not self._statements:
             return
         session = self._session

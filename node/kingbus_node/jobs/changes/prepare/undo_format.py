@@ -5,19 +5,22 @@ from __future__ import annotations
 from typing import Final
 
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 
 _WHOLE_ROWS: Final = {"binlog_format": "ROW", "binlog_row_image": "FULL", "binlog_row_value_options": ""}
 
 
-def undo_format_note(source: ServerPlan) -> str:
-    """Return '' if the source logs whole rows, or will once it has the planned settings."""
+def undo_format_note(source: ServerPlan) -> Text:
+    """Name the settings that undo needs. Return '' if the source logs whole rows, or will with its planned settings."""
     values = {**source.variables, **source.option_lines}
     lacking = {name: value for name, value in _WHOLE_ROWS.items() if values.get(name, value) != value}
     if not lacking:
         return ""
     has = " and ".join(f"{name} = {values[name]}" for name in lacking)
     wanted = " and ".join(f"{name} = '{value}'" for name, value in lacking.items())
-    return (
-        f"{source.address} has {has}, so `kingbus binlogs undo` will need a backup and --spare, an empty server. To "
-        f"undo from the binlog alone, set {wanted}."
+    return Message(
+        f"{source.address} has {has}, so ",
+        suggest("binlogs undo"),
+        f" will need a backup and --spare, an empty server. To undo from the binlog alone, set {wanted}.",
     )
