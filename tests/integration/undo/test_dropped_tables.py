@@ -9,8 +9,8 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from integration.undo.test_spare import SpareSite
-from support.servers.undo_site import MARIADB, MYSQL
+from support.jobs.spare_site import SpareSite
+from support.jobs.undo_site import MARIADB, MYSQL
 
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.jobs.recovery.undo import returning
