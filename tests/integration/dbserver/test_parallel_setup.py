@@ -42,7 +42,7 @@ class Notes(Observer):
         self.lines = []
 
     def note(self, text):
-        self.lines.append(text)
+        self.lines.append(str(text))
 
 
 def log_in(server):

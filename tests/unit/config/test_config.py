@@ -349,7 +349,22 @@ def test_a_file_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
     path.write_text("source: {endpoints: ['a:1'], user: repl, password_file: gone}\nserve: {users_file: gone}\n")
     with pytest.raises(ConfigError) as caught:
         load(path, {})
-    assert [problem.split(":")[0] for problem in caught.value.problems] == ["serve.users_file", "source.password_file"]
+    assert [problem.key for problem in caught.value.invalid_settings] == ["serve.users_file", "source.password_file"]
+
+
+@pytest.mark.parametrize(
+    ("sections", "keys"),
+    [
+        ({"serve": {"server_id": "one"}, "log": {"colour": True}}, ["serve.server_id", "log.colour"]),
+        ({"serve": {"server_id": 100, "tls": {"key": "k"}}}, ["source.server_id", "serve.tls.key"]),
+        ({"raft": {"listen": "10.0.0.1"}}, ["raft.listen"]),
+    ],
+)
+def test_each_problem_has_the_key_that_its_text_begins_with(sections, keys) -> None:
+    with pytest.raises(ConfigError) as caught:
+        parse(document(**sections), BASE, {})
+    assert [problem.key for problem in caught.value.invalid_settings] == keys
+    assert all(problem.text.startswith(problem.key) for problem in caught.value.invalid_settings)
 
 
 @pytest.mark.parametrize("text", ["a: [", "a: 1\na: 2", "source: {user: a, user: hunter2}", "a: !!python/object:x {}"])

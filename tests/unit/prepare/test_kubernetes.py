@@ -16,11 +16,15 @@ from support.commands import run
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
+from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Failover
 
 SECRETS = {
@@ -78,6 +82,29 @@ def test_new_manifest_gets_crashed_after_but_a_running_cluster_does_not(tmp_path
     assert Failover.model_validate(manifest["spec"]["source"]["failover"]).crashed_after == field
     # Its pods may be of a release that rejects the key.
     assert kubernetes.changed_source(cluster, files, read_secret) == cluster["spec"]["source"]
+
+
+def test_error_names_the_secret_in_place_of_a_temporary_file():
+    def get(kind, name, *_):
+        values = {key: base64.b64encode(value) for key, value in read_secret(name).items()}
+        return CLUSTER if kind == "binlogcluster" else {"data": values}
+
+    def fail():
+        with SpecRollout(SimpleNamespace(get=get), "orders", lambda: None).read() as files:
+            cause = OperationError(f"{files.config.source.password_file} is wrong")
+            advice = Message(f"Correct {files.directory}/kingbus.yaml, and run ", suggest("status"))
+            raise OperationError("cannot log in", Reason.ACCOUNT, cause=cause, advice=advice)
+
+    with pytest.raises(OperationError) as caught:
+        fail()
+
+    expected = (
+        "cannot log in: the key REPL_PASSWORD of Secret moco is wrong. "
+        "Correct the BinlogCluster orders, and run `kingbus status`"
+    )
+    assert str(caught.value) == str(caught.value.problem) == expected
+    assert caught.value.problem.code == Reason.ACCOUNT
+    assert caught.value.problem.message.commands == [suggest("status")]
 
 
 def test_missing_key_is_named():

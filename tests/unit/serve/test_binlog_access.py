@@ -21,8 +21,11 @@ def test_grants_that_are_not_understood_are_refused(readings):
 
 def test_replication_client_reads_the_binlog_only_on_mariadb():
     check_grants([HARMLESS], MYSQL)
-    with pytest.raises(ReadsBinlogError, match=r"Revoke REPLICATION CLIENT ON \*\.\* from `cdc`@`%`, and reconnect"):
+    with pytest.raises(
+        ReadsBinlogError, match=r"Revoke REPLICATION CLIENT ON \*\.\* from `cdc`@`%`, and reconnect"
+    ) as caught:
         check_grants([HARMLESS], Dialect.of("10.4.34-MariaDB"))
+    assert caught.value.remedy == "Revoke REPLICATION CLIENT ON *.* from `cdc`@`%`"
 
 
 def test_partial_revoke_does_not_make_all_privileges_harmless():

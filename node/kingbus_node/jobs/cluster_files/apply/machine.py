@@ -192,7 +192,10 @@ done"""
         except MachineError as error:
             advice: Text
             if error.is_lost:
-                advice = "The node may still be starting. Repeat the command when `systemctl status kingbus` there says active"
+                advice = (
+                    "The node may still be starting. Repeat the command when `systemctl status kingbus` there says "
+                    "active"
+                )
             else:
                 advice = Message(
                     f"The node on {self._host} did not start, and `journalctl -u kingbus` there says why. ", UNDO
