@@ -13,7 +13,7 @@ from support.jobs.spare_site import SpareSite
 from support.jobs.undo_site import MARIADB, MYSQL
 
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.jobs.recovery.undo import returning
+from kingbus_node.jobs.recovery.undo import table_restorer
 
 TABLE = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, n INT)"
 FILLED = f"{TABLE}; INSERT INTO t (n) VALUES (1), (2), (3), (4); DELETE FROM t WHERE id = 4"
@@ -84,7 +84,7 @@ def site(started):
 @contextmanager
 def after_ddl(start, action):
     """Call `action` after each of the undo's statements that begins with `start`."""
-    run_ddl = returning.run_ddl
+    run_ddl = table_restorer.run_ddl
 
     def run(session, purpose, statement, *settings):
         run_ddl(session, purpose, statement, *settings)
@@ -92,7 +92,7 @@ def after_ddl(start, action):
             action(session)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(returning, "run_ddl", run)
+        patch.setattr(table_restorer, "run_ddl", run)
         yield
 
 

@@ -58,10 +58,10 @@ def differences():
     found = []
     with mock.patch.object(Mistake, "add_difference", autospec=True, side_effect=Mistake.add_difference) as add:
         yield found
-    for _, origin, run, _ in (call.args for call in add.call_args_list):
+    for _, original, run, _ in (call.args for call in add.call_args_list):
         for change in run.changes():
             images = [image and run.table.values(image) for image in (change.before, change.after)]
-            found.append((origin.name, run.table.map.name, images))
+            found.append((original.name, run.table.map.name, images))
 
 
 def test_many_cascading_deletes_are_undone_and_the_work_between_them_stays(site):

@@ -22,7 +22,7 @@ from unit.cli.runner import kingbus
 from kingbus_node.cli.typed import TYPED
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.recovery.undo import plan, survey
+from kingbus_node.jobs.recovery.undo import plan, row_check
 
 IN_CI = ("mysql-8.4", "mariadb-10.11")
 TABLE = (
@@ -217,9 +217,9 @@ def test_mistake_is_undone_except_for_its_conflicts(site, name):
 @pytest.mark.parametrize("release", releases(MYSQL + MARIADB, in_ci=["mariadb-10.11"]))
 @pytest.mark.long(but="mariadb-10.11-every-type")
 def test_untraced_batches_of_single_rows_give_the_same_result(sites, release, name, monkeypatch):
-    add = survey.Survey.add
-    monkeypatch.setattr(survey.Survey, "add", lambda self, groups, **_: add(self, groups))
-    monkeypatch.setattr(survey, "_TRACKED_FORMS", 0)
+    add = row_check.RowCheck.add
+    monkeypatch.setattr(row_check.RowCheck, "add", lambda self, groups, **_: add(self, groups))
+    monkeypatch.setattr(row_check, "_TRACKED_FORMS", 0)
     CASES[name].check(sites(release), "--batch-rows=1")
 
 

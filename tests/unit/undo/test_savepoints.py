@@ -8,17 +8,17 @@ from hashlib import sha256
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
-from kingbus_node.jobs.recovery.undo.origin import StatementShape
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction, TransactionPart
+from kingbus_node.jobs.recovery.undo.original import StatementShape
 from kingbus_node.jobs.recovery.undo.records import DELETES, ProgressRecord, column_scope
 
 PREFIX = "kingbus_undo_ce632ef8d4467f433e646863"
 
 
 def names(left, **fields):
-    origin = Origin(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
+    original = OriginalTransaction(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
     with closing(Mistake()) as mistake:
-        return list(mistake.savepoint_names({Part(origin, TableName("shop", "orders"), **fields): left}))
+        return list(mistake.savepoint_names({TransactionPart(original, TableName("shop", "orders"), **fields): left}))
 
 
 def test_savepoint_keeps_its_name():

@@ -13,7 +13,7 @@ from kingbus_node.jobs.recovery.search.model import Match
 from kingbus_node.util.suggestions import suggest
 
 
-class WayBack(NamedTuple):
+class RecoveryHint(NamedTuple):
     """A command that recovers from one kind of transaction. The transaction's name goes between the two parts."""
 
     purpose: str
@@ -24,15 +24,15 @@ class WayBack(NamedTuple):
         return f"{self.purpose}: {spelling().command(suggest(self.before, *selection, *self.after))}"
 
 
-def way_back(match: Match) -> WayBack | None:
+def recovery_hint(match: Match) -> RecoveryHint | None:
     """Return the command that recovers from a transaction, if there is one."""
     if all(change.rows for change in match.changes):
-        return WayBack("To take a transaction back", "binlogs undo")
+        return RecoveryHint("To take a transaction back", "binlogs undo")
     ddl = [change.statement or "" for change in match.changes if change.kind is ChangeKind.DDL]
     if not all(read_removal(Statement(text.encode(errors="replace"))) for text in ddl):
         before = "--before-gtid" if match.gtid else "--until-position"
-        return WayBack("To get a table as it was before DDL", f"restore --into HOST:PORT --table TABLE {before}")
+        return RecoveryHint("To get a table as it was before DDL", f"restore --into HOST:PORT --table TABLE {before}")
     if any(change.statement for change in match.changes):
         purpose = f"To take {'a DROP or TRUNCATE' if ddl else 'a statement'} back, with a backup and an empty server"
-        return WayBack(purpose, "binlogs undo", ("--spare", "HOST:PORT"))
+        return RecoveryHint(purpose, "binlogs undo", ("--spare", "HOST:PORT"))
     return None

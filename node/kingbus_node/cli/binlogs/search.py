@@ -29,7 +29,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
-    from kingbus_node.cli.binlogs.hints import WayBack
+    from kingbus_node.cli.binlogs.hints import RecoveryHint
     from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
 
 _SECOND: Final = 1_000_000
@@ -146,9 +146,9 @@ def _check_archive_option(option: str) -> None:
         raise click.UsageError(f"give only one of --admin, to search a cluster, and {option}, to search its archive")
 
 
-def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[WayBack, str]]:
+def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[RecoveryHint, str]]:
     """Return the numbers of matches and of gaps, and each way back with the last transaction that it fits."""
-    from kingbus_node.cli.binlogs.hints import way_back
+    from kingbus_node.cli.binlogs.hints import recovery_hint
     from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
     from kingbus_node.jobs.recovery.search.model import Gap, Match
 
@@ -160,7 +160,7 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tup
             if isinstance(found, Match):
                 printer.print(found)
                 matches += 1
-                if hint := way_back(found):
+                if hint := recovery_hint(found):
                     hints[hint] = found.name
             elif isinstance(found, Gap):
                 _tell(f"Gap: {found.reason}")

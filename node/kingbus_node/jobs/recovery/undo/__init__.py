@@ -11,17 +11,17 @@ a savepoint, so a second run undoes nothing twice.
 `source`      checks that a server is the cluster's writable source
 `log`         joins the nodes' binlogs with those that only the archive has
 `matches`     finds the transactions by a search; `column_names` names the columns of old events for that
-`mistake`     reads them into a file, and cuts them into batches; each is an `origin`
+`mistake`     reads them into a file, and cuts them into batches; each is an `original`
 `selection`   decides which of their changes --table and --type select, with triggers and cascades
 `spare`       gets from a backup the changes that the binlog lacks, and with `lost_tables` the dropped definitions
-`since`       reads the log after them, for earlier undos, XA outcomes, `alterations` (DDL) and `former_keys`
+`later_log`       reads the log after them, for earlier undos, XA outcomes, `alterations` (DDL) and `former_keys`
 `records`     the names of the savepoints in which an undo records its progress
-`returning`   brings dropped tables and AUTO_INCREMENT counters back, with `ddl`; `return_record` tracks that
+`table_restorer`   brings dropped tables and AUTO_INCREMENT counters back, with `ddl`; `dropped_tables` tracks that
 `migrations`  converts the rows to the columns that their tables have now
 `choice`      narrows them to chosen kinds and columns
 `planner`     reads their `tables` and `constraints`, and builds the `plan`, which checks and commits the batches
 `groups`      the changes of a batch, column by column; `repeated` finds the keys that several have
-`survey`      compares them with the server's rows, and enters what they would do in the `ledger`
+`row_check`      compares them with the server's rows, and enters what they would do in the `ledger`
 `ledger`      decides which rows are conflicts; `conflicts` lists those, and `report` shows them
 `key_updates` tells whether a missing row was deleted; `remedies` compares the ways past the conflicts
 `writer`      changes the rows, with row events or with the statements of `sql`

@@ -27,8 +27,8 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import describe_counts
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part, Piece
-from kingbus_node.jobs.recovery.undo.origin import StatementShape
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Piece, TransactionPart
+from kingbus_node.jobs.recovery.undo.original import StatementShape
 from kingbus_node.jobs.recovery.undo.records import DELETES, INSERTS, WHOLE, column_scope
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.listing import list_some
@@ -53,7 +53,7 @@ class Choice:
         is_named = not self.columns or any(pattern.matches(table, column) for pattern in self.columns)
         return is_named and not any(pattern.matches(table, column) for pattern in self.kept)
 
-    def kinds_in(self, part: Part, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
+    def kinds_in(self, part: TransactionPart, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
         """Return the kinds of row change to undo in the statements of one shape, or by default in any."""
         if self.columns:
             return frozenset([ChangeKind.UPDATE])
@@ -65,12 +65,12 @@ class Choice:
         """Forget the transactions that cannot have changed a chosen column. Raises OperationError if none remains."""
         if self.columns:
             kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
-            mistake.origins[:] = [
-                origin
-                for origin in mistake.origins
-                if not origin.transaction.kinds or any(map(kinds.intersection, origin.transaction.kinds))
+            mistake.originals[:] = [
+                original
+                for original in mistake.originals
+                if not original.transaction.kinds or any(map(kinds.intersection, original.transaction.kinds))
             ]
-        if not mistake.origins:
+        if not mistake.originals:
             raise OperationError(
                 f"the transactions have no change that matches {self}. The rows that a trigger has written count as "
                 "the type of the statement that fired it. See `kingbus binlogs search`"
@@ -101,16 +101,16 @@ class Choice:
 
         named = {name for pattern in (*self.columns, *self.kept) for name in tables_with(pattern)}
         for part in mistake.parts:
-            counts = part.origin.transaction.counts
+            counts = part.original.transaction.counts
             kinds = self.kinds_in(part)
-            if part.left and part.columns is not None:
+            if part.rows_left and part.columns is not None:
                 self._check_difference(part, has_column=part.table in named)
             if (self.columns and part.table not in named) or not any(counts[part.table, kind] for kind in kinds):
-                part.left = 0
+                part.rows_left = 0
 
-    def _check_difference(self, part: Part, *, has_column: bool) -> None:
+    def _check_difference(self, part: TransactionPart, *, has_column: bool) -> None:
         """Refuse to choose by what a spare server does not show. It has only the rows before and after."""
-        transaction = part.origin.transaction
+        transaction = part.original.transaction
         if has_column and part.may_split_updates:
             raise transaction.cannot_undo(
                 Obstacle.STATEMENT,
@@ -170,7 +170,7 @@ class ChosenChanges(Mistake):
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
         """Also tell the tables which columns are kept."""
         super().__init__()
-        self.origins = whole.origins
+        self.originals = whole.originals
         self.largest_row = whole.largest_row
         self.savepoints = whole.savepoints
         self.undone_before = 0  # the chosen changes that runs with a choice have undone or skipped
@@ -182,25 +182,27 @@ class ChosenChanges(Mistake):
         for table in tables.values():
             table.kept = frozenset(at for at in table.plain if not choice.undoes(table.name, table.fields[at].name))
             table.is_narrowed, table.mixed = bool(table.kept), frozenset()
-        self._numbers: dict[tuple[Part, StatementShape | None], int] = {}
-        self._parts: list[Part] = []
+        self._numbers: dict[tuple[TransactionPart, StatementShape | None], int] = {}
+        self._parts: list[TransactionPart] = []
         for part in whole.parts:
-            if not part.left:
-                counts = part.origin.transaction.counts
+            if not part.rows_left:
+                counts = part.original.transaction.counts
                 kinds = frozenset(ChangeKind) - choice.kinds_in(part)
                 self.left_out += Counter({(part.table, kind): counts[part.table, kind] for kind in sorted(kinds)})
                 continue
             for shape in [share.shape for share in part.shares] if _differs_by_shape(part) else [None]:
                 scope = self._scope(part, choice.kinds_in(part, shape))
                 self._numbers[part, shape] = len(self._parts)
-                self._parts.append(Part(part.origin, part.table, columns=part.columns, scope=scope, shape=shape))
+                self._parts.append(
+                    TransactionPart(part.original, part.table, columns=part.columns, scope=scope, shape=shape)
+                )
 
     def _number(self, piece: Piece) -> int:
         """Return the index of the part that records the progress of a piece."""
         number = self._numbers.get((piece.part, None))
         return self._numbers[piece.part, _shape_of(piece)] if number is None else number
 
-    def _scope(self, part: Part, kinds: frozenset[ChangeKind]) -> int:
+    def _scope(self, part: TransactionPart, kinds: frozenset[ChangeKind]) -> int:
         table = self._tables_by_name[part.table]
         if not table.kept and len(kinds) == len(ChangeKind):
             return WHOLE
@@ -208,7 +210,7 @@ class ChosenChanges(Mistake):
         scopes = {ChangeKind.INSERT: INSERTS, ChangeKind.DELETE: DELETES, ChangeKind.UPDATE: columns}
         return sum(scope for kind, scope in scopes.items() if kind in kinds)
 
-    def _column_scopes(self, part: Part) -> dict[int, int]:
+    def _column_scopes(self, part: TransactionPart) -> dict[int, int]:
         """Return the scope of each column that a part has logged, by its present position."""
         key = (part.table, part.sources)
         plain = self._tables_by_name[part.table].plain
@@ -224,7 +226,7 @@ class ChosenChanges(Mistake):
             for piece in sorted(self._narrow(batch.pieces), key=attrgetter("step"), reverse=True):
                 (part, row, _, run), index = piece, self._number(piece)
                 own = self._parts[index]
-                own.rows = own.left = own.left + run.rows
+                own.rows = own.rows_left = own.rows_left + run.rows
                 self._counts[part.table, run.kind] += run.rows
                 size = sum(sum(map(len, images)) for images in (run.before, run.after) if images)
                 number = self.maps.setdefault(run.table, len(self.maps))
@@ -234,7 +236,7 @@ class ChosenChanges(Mistake):
             tick()
 
     @property
-    def parts(self) -> list[Part]:
+    def parts(self) -> list[TransactionPart]:
         return self._parts
 
     def counts(self) -> Counter[tuple[TableName, ChangeKind]]:
@@ -297,7 +299,7 @@ class ChosenChanges(Mistake):
                 start = end
 
 
-def _differs_by_shape(part: Part) -> bool:
+def _differs_by_shape(part: TransactionPart) -> bool:
     """Return whether a type of change is selected in one statement and not in another, as in a trigger's table."""
     selected = part.selected or {}
     kinds = set(chain.from_iterable(selected.values()))
@@ -311,11 +313,11 @@ def _shape_of(piece: Piece) -> StatementShape:
 
 def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     """Cut a piece where earlier runs have stopped, and yield each portion with the scope that is done in it."""
-    records = list(piece.part.left_in.items())
+    records = list(piece.part.rows_left_by_scope.items())
     rows = piece.run.rows
     for share in piece.part.shares:
         if share.shape is _shape_of(piece):
-            records += [*share.left_in.items(), (WHOLE, share.left)]
+            records += [*share.rows_left_by_scope.items(), (WHOLE, share.rows_left)]
     if not records:
         yield piece, 0
         return

@@ -61,7 +61,7 @@ def skipped_changes(
                     for images in (piece.run.before, piece.run.after)
                 )
                 key = {name: (after or before or {})[name] for name in table.names(table.key)}
-                names = piece.part.origin.name, str(table.name)
+                names = piece.part.original.name, str(table.name)
                 cause = step == conflict.step
                 yield SkippedChange(*names, conflict.kind, key, conflict.detail, piece.row + row, cause, before, after)
 
@@ -82,8 +82,8 @@ class ConflictFile:
         digest = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:12]
         self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
         self._left = {
-            (part.origin.name, str(part.table)): min(
-                left for one in (part, *part.shares) for left in (one.left, *one.left_in.values())
+            (part.original.name, str(part.table)): min(
+                left for one in (part, *part.shares) for left in (one.rows_left, *one.rows_left_by_scope.values())
             )
             for part in mistake.parts
         }

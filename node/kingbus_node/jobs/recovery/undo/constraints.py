@@ -43,7 +43,7 @@ class _Key:
     holders: RowLookup
     children: RowLookup | None
     weights: Sequence[str]  # for each column, the SQL that makes equal strings the same, with {} for one; or ''
-    is_entangled: bool  # steps may depend on one another, so the ledger needs also the moves that look harmless
+    has_dependent_steps: bool  # steps may depend on one another, so the ledger needs also the moves that look harmless
 
 
 class Constraints:
@@ -57,19 +57,19 @@ class Constraints:
         self._kinds: dict[TableName, set[ChangeKind]] = {name: set() for name in tables}
         for name, kind in mistake.counts():
             self._kinds[name].add(kind)
-        transactions = Counter(part.table for part in mistake.parts if part.left)
+        transactions = Counter(part.table for part in mistake.parts if part.rows_left)
         for name, table in tables.items():
             if self._kinds[name] != {ChangeKind.INSERT}:
-                is_entangled = self._kinds[name] != {ChangeKind.DELETE} or transactions[name] > 1
-                self._add_unique_keys(table, is_entangled=is_entangled)
+                has_dependent_steps = self._kinds[name] != {ChangeKind.DELETE} or transactions[name] > 1
+                self._add_unique_keys(table, has_dependent_steps=has_dependent_steps)
 
-    def _add_unique_keys(self, table: UndoTable, *, is_entangled: bool) -> None:
+    def _add_unique_keys(self, table: UndoTable, *, has_dependent_steps: bool) -> None:
         for index in table.matched.definition.unique_indexes:
             if index.is_usable and (fields := _fields(table, index.columns)):
                 self.ends[table.name].append(KeyEnd(len(self.rules), Role.HOLDER, _positions(fields)))
                 self.rules.append(KeyRule(index.name, is_foreign=False))
                 lookup = RowLookup(table.name, fields, index.name)
-                self._keys.append(_Key(lookup, None, self._weights(table, fields), is_entangled))
+                self._keys.append(_Key(lookup, None, self._weights(table, fields), has_dependent_steps))
 
     def add_foreign_key(self, key: ForeignKey, parent: UndoTable | None, child: UndoTable | None) -> None:
         """Add a key, given those of its two tables that are in the mistake."""
@@ -116,9 +116,11 @@ class Constraints:
         holders |= self._count(key.holders, {move[0] for move in referring}, FOR_SHARE if lock else "")
         children: Counter[Forms] = Counter()
         if key.children is not None:
-            leaving = [move[0] for move in holding if move[3] < 0 or not key.is_entangled]  # or may be coming back
+            leaving = [
+                move[0] for move in holding if move[3] < 0 or not key.has_dependent_steps
+            ]  # or may be coming back
             children = self._count(key.children, leaving, FOR_SHARE if lock else "")
-        if not key.is_entangled:
+        if not key.has_dependent_steps:
             referring = [move for move in referring if move[0] not in holders]
             holding = holding if (holders if key.children is None else children) else ()
             if not referring and not holding:

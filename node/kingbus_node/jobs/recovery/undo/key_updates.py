@@ -15,12 +15,12 @@ from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.jobs.recovery.undo.column_names import SourceColumns
-from kingbus_node.jobs.recovery.undo.origin import Origin
+from kingbus_node.jobs.recovery.undo.original import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 
 
 def may_have_new_keys(
-    source: DbaSession, log: ServedBinlogs, table: UndoTable, since: Origin, ignored: Collection[str]
+    source: DbaSession, log: ServedBinlogs, table: UndoTable, since: OriginalTransaction, ignored: Collection[str]
 ) -> bool:
     """Return whether a transaction from `since` on, other than the `ignored`, may have updated a key of the table.
     Raises ServerError and the errors of the binlogs.

@@ -19,7 +19,7 @@ from kingbus_node.dbserver.dba.sql_dump.tables import read_table as read_dumped_
 from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
 from kingbus_node.jobs.recovery.inversion.removals import Removal
-from kingbus_node.jobs.recovery.undo.origin import Origin
+from kingbus_node.jobs.recovery.undo.original import OriginalTransaction
 from kingbus_node.util.sql_syntax import unquote
 
 STAGING_SUFFIX: Final = re.compile(r"_\d{14}_del\b")
@@ -43,9 +43,9 @@ def counter_of(table: CreateTable) -> int:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LostTable:
-    """A table as it was just before `origin` dropped it, or took rows from it."""
+    """A table as it was just before `original` dropped it, or took rows from it."""
 
-    origin: Origin
+    original: OriginalTransaction
     removal: Removal
     name: TableName
     definition: TableDefinition
@@ -55,7 +55,7 @@ class LostTable:
 
     @property
     def staging(self) -> TableName:
-        return staging_name(self.origin.name, self.name)
+        return staging_name(self.original.name, self.name)
 
     def create_staging(self, staged: Mapping[TableName, TableName]) -> str:
         """Return its CREATE TABLE, with the names that it and its parents have in `staged`."""
@@ -68,14 +68,14 @@ class LostTable:
         return text
 
 
-def read_lost_tables(spare: DbaSession, origin: Origin, names: Iterable[TableName]) -> list[LostTable]:
-    """Describe those of the tables that exist, before the removal `origin`. Raises OperationError and ServerError."""
+def read_lost_tables(spare: DbaSession, original: OriginalTransaction, names: Iterable[TableName]) -> list[LostTable]:
+    """Describe those of the tables that exist, before the removal `original`. Raises OperationError and ServerError."""
 
     def connect() -> DumpSession:
         return DumpSession(spare.login.connect(spare.address))
 
     lost = []
-    removal = origin.transaction.removal
+    removal = original.transaction.removal
     assert removal is not None
     with closing(connect()) as session:
         exact = ExactDefinitions(session, connect, spare.observer.note)
@@ -89,7 +89,7 @@ def read_lost_tables(spare: DbaSession, origin: Origin, names: Iterable[TableNam
                 f"SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {quote(database)} "
                 f"AND EVENT_OBJECT_TABLE = {quote(table)} ORDER BY ACTION_ORDER, TRIGGER_NAME"
             )
-            staging = str(staging_name(origin.name, name).table)
+            staging = str(staging_name(original.name, name).table)
             triggers = [read_trigger(session, Program(database, "TRIGGER", one, ""), staging) for (one,) in listed]
-            lost.append(LostTable(origin, removal, name, definition, create, create_database, triggers))
+            lost.append(LostTable(original, removal, name, definition, create, create_database, triggers))
     return lost

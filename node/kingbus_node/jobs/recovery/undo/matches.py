@@ -67,7 +67,7 @@ class Matches:
             for _ in Search(statements, watch=self._watch_range, tick=self._session.tick).run(
                 self._binlogs.read(statements.since)
             ):
-                pass  # gaps are judged below, and by `LogSince`
+                pass  # gaps are judged below, and by `LaterLog`
         self._collect()
         for line in self._describe():
             self._session.observer.note(line)

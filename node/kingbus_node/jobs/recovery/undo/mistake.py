@@ -30,10 +30,10 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
-from kingbus_node.jobs.recovery.undo.origin import Origin as Origin
-from kingbus_node.jobs.recovery.undo.origin import Part as Part
-from kingbus_node.jobs.recovery.undo.origin import StatementShape
-from kingbus_node.jobs.recovery.undo.origin import part_digest as part_digest
+from kingbus_node.jobs.recovery.undo.original import OriginalTransaction as OriginalTransaction
+from kingbus_node.jobs.recovery.undo.original import StatementShape
+from kingbus_node.jobs.recovery.undo.original import TransactionPart as TransactionPart
+from kingbus_node.jobs.recovery.undo.original import part_digest as part_digest
 from kingbus_node.jobs.recovery.undo.records import ProgressRecord
 from kingbus_node.jobs.recovery.undo.selection import Selection
 
@@ -48,7 +48,7 @@ _DETOUR: Final = 1 << 20  # bytes of other transactions after which the node is 
 class Piece(NamedTuple):
     """Consecutive changes of one event."""
 
-    part: Part
+    part: TransactionPart
     row: int  # the number of the first among those of `part`
     step: int  # the first
     run: RowRun
@@ -87,7 +87,7 @@ class Mistake(TransactionReader):
 
     def __init__(self, selection: Selection | None = None) -> None:
         super().__init__(MAX_EVENT_BYTES)
-        self.origins: list[Origin] = []  # in the order of the log, once they are read
+        self.originals: list[OriginalTransaction] = []  # in the order of the log, once they are read
         self.maps: dict[MappedTable, int] = {}  # numbered
         self.largest_row = 0  # bytes
         self.other_tables: set[TableName] = set()  # those that are not selected
@@ -111,16 +111,18 @@ class Mistake(TransactionReader):
         """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
         self._tick = tick
         self._read_all(log, gtids, places)
-        if self._selection is not None and self._selection.follow_statements(self.origins):
-            places = [origin.start for origin in self.origins]
-            for read in (self.origins, self.transactions, self.maps, self.other_tables, self._starts):
+        if self._selection is not None and self._selection.follow_statements(self.originals):
+            places = [original.start for original in self.originals]
+            for read in (self.originals, self.transactions, self.maps, self.other_tables, self._starts):
                 read.clear()
             self._file.truncate(0)
             self._read_all(log, WantedSet(""), places)
-            self._selection.follow_statements(self.origins)
+            self._selection.follow_statements(self.originals)
         for part in self.parts:
             if len(shapes := dict.fromkeys(shape for _, shape in part.statements)) > 1:
-                part.shares = [Part(part.origin, part.table, part.rows, part.rows, shape=shape) for shape in shapes]
+                part.shares = [
+                    TransactionPart(part.original, part.table, part.rows, part.rows, shape=shape) for shape in shapes
+                ]
 
     def _read_all(self, log: ClusterLog, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
         self._places = sorted(set(places), key=lambda place: place.order, reverse=True)
@@ -133,57 +135,59 @@ class Mistake(TransactionReader):
             start = log.find(first)
             if start is None or not self._read_from(log, start, gtids):
                 raise _missing(f"the cluster's binlogs do not have {first}")
-        self.origins.sort(key=lambda origin: origin.start.order)
+        self.originals.sort(key=lambda original: original.start.order)
 
     @property
-    def parts(self) -> list[Part]:
-        return [part for origin in self.origins for part in origin.parts.values()]
+    def parts(self) -> list[TransactionPart]:
+        return [part for original in self.originals for part in original.parts.values()]
 
     def counts(self) -> Counter[tuple[TableName, ChangeKind]]:
         """Return the numbers of changes to the tables in which some are left, with those that are undone."""
         counts: Counter[tuple[TableName, ChangeKind]] = Counter()
-        for origin in self.origins:
-            counts.update({key: rows for key, rows in origin.transaction.counts.items() if origin.parts[key[0]].left})
+        for original in self.originals:
+            counts.update(
+                {key: rows for key, rows in original.transaction.counts.items() if original.parts[key[0]].rows_left}
+            )
         return counts
 
-    def savepoint_names(self, progress: Mapping[Part, int]) -> Iterator[str]:
+    def savepoint_names(self, progress: Mapping[TransactionPart, int]) -> Iterator[str]:
         """Yield the names that record how many changes of some parts are left."""
         yield from self.savepoints
         for part, left in progress.items():
             yield from ProgressRecord(part.digest, part.to_record(left), part.scope).names()
 
-    def matches(self, table: TableName, origin: Origin | None = None) -> bool:
+    def matches(self, table: TableName, original: OriginalTransaction | None = None) -> bool:
         """Return whether a table is selected in a transaction, or by default in any."""
-        return self._selection is None or self._selection.wants(table, origin)
+        return self._selection is None or self._selection.wants(table, original)
 
-    def runs(self, origin: Origin) -> Iterator[RowRun]:
+    def runs(self, original: OriginalTransaction) -> Iterator[RowRun]:
         """Yield all the changes of a transaction, oldest first."""
         maps = list(self.maps)
-        return (self._load(offset, maps)[-1] for offset in origin.records)
+        return (self._load(offset, maps)[-1] for offset in original.records)
 
-    def drop_events(self, origin: Origin, tables: Collection[TableName]) -> None:
+    def drop_events(self, original: OriginalTransaction, tables: Collection[TableName]) -> None:
         """Forget a transaction's refusal and its changes to some tables, whose differences are to follow."""
-        transaction = origin.transaction
-        records = zip(origin.records, self.runs(origin), strict=True)
-        origin.records = array("Q", [offset for offset, run in records if run.table.map.name not in tables])
-        origin.parts = {name: part for name, part in origin.parts.items() if name not in tables}
+        transaction = original.transaction
+        records = zip(original.records, self.runs(original), strict=True)
+        original.records = array("Q", [offset for offset, run in records if run.table.map.name not in tables])
+        original.parts = {name: part for name, part in original.parts.items() if name not in tables}
         transaction.maps = {mapped: None for mapped in transaction.maps if mapped.map.name not in tables}
         transaction.counts = Counter({key: rows for key, rows in transaction.counts.items() if key[0] not in tables})
         transaction.refusal = None
-        origin.is_complete = True
+        original.is_completed_by_spare = True
 
-    def add_difference(self, origin: Origin, run: RowRun, columns: Sequence[TableColumn]) -> None:
+    def add_difference(self, original: OriginalTransaction, run: RowRun, columns: Sequence[TableColumn]) -> None:
         """Add changes from a spare server. They precede the logged ones, so that parents return before children."""
-        transaction = origin.transaction
+        transaction = original.transaction
         name = run.table.map.name
-        if not self.matches(name, origin):
+        if not self.matches(name, original):
             self.other_tables.add(name)
             return
         transaction.tables[name] = transaction.maps[run.table] = None
         transaction.counts[name, run.kind] += run.rows
-        origin.records.insert(origin.differences, self._extend(origin, run))
-        origin.differences += 1
-        origin.parts[name].columns = columns
+        original.records.insert(original.differences, self._extend(original, run))
+        original.differences += 1
+        original.parts[name].columns = columns
 
     def batches(self, rows: int) -> Iterator[Batch]:
         """Yield the changes that are left, in batches of at most `rows`."""
@@ -206,19 +210,19 @@ class Mistake(TransactionReader):
         if pieces:
             yield Batch(pieces)
 
-    def rewrite(self, parts: Collection[Part], convert: Callable[[Part, RowRun], RowRun]) -> None:
+    def rewrite(self, parts: Collection[TransactionPart], convert: Callable[[TransactionPart, RowRun], RowRun]) -> None:
         """Replace each run of some parts, oldest first, by one with as many changes."""
         maps = list(self.maps)
-        for origin in self.origins:
-            tables = {name for name, part in origin.parts.items() if part in parts}
+        for original in self.originals:
+            tables = {name for name, part in original.parts.items() if part in parts}
             if not tables:
                 continue
-            origin.transaction.maps = {old: None for old in origin.transaction.maps if old.map.name not in tables}
-            for index, offset in enumerate(origin.records):
+            original.transaction.maps = {old: None for old in original.transaction.maps if old.map.name not in tables}
+            for index, offset in enumerate(original.records):
                 row, _, run = self._load(offset, maps)
                 if run.table.map.name in tables:
-                    run = convert(origin.parts[run.table.map.name], run)
-                    origin.records[index], origin.transaction.maps[run.table] = self._store(row, run), None
+                    run = convert(original.parts[run.table.map.name], run)
+                    original.records[index], original.transaction.maps[run.table] = self._store(row, run), None
 
     def _store(self, row: int, run: RowRun) -> int:
         """Add a run that starts at a row of its part to the file, and return its offset."""
@@ -238,13 +242,13 @@ class Mistake(TransactionReader):
     def _pieces(self) -> Iterator[tuple[Piece, int]]:
         """Yield each event's changes that are left, newest first, and about how many bytes they have."""
         maps = list(self.maps)
-        step = sum(part.left for part in self.parts)
-        for origin in reversed(self.origins):
-            for offset in reversed(origin.records if any(part.left for part in origin.parts.values()) else ()):
+        step = sum(part.rows_left for part in self.parts)
+        for original in reversed(self.originals):
+            for offset in reversed(original.records if any(part.rows_left for part in original.parts.values()) else ()):
                 row, size, run = self._load(offset, maps)
-                part = origin.parts[run.table.map.name]
-                if row < part.left:
-                    run = run if row + run.rows <= part.left else run.take(slice(part.left - row))
+                part = original.parts[run.table.map.name]
+                if row < part.rows_left:
+                    run = run if row + run.rows <= part.rows_left else run.take(slice(part.rows_left - row))
                     step -= run.rows
                     yield Piece(part, row, step, run), size
 
@@ -275,7 +279,7 @@ class Mistake(TransactionReader):
                     is_copying = self.is_open
                     if not is_copying:
                         self._end_statement()
-                        self.origins[-1].end = start._replace(offset=end_position(head, position + size))
+                        self.originals[-1].end = start._replace(offset=end_position(head, position + size))
                     self._tick()
                     if not is_copying and not (self._is_near(start.file, position) if gtids is None else str(gtids)):
                         break
@@ -296,7 +300,7 @@ class Mistake(TransactionReader):
         """Begin a transaction, unless it was named twice."""
         if start in self._starts:
             return False
-        if len(self.origins) == MAX_TRANSACTIONS:
+        if len(self.originals) == MAX_TRANSACTIONS:
             raise CannotUndoError(
                 f"these are more than {MAX_TRANSACTIONS:,} transactions. Undo them in parts, newest first",
                 Obstacle.TOO_LARGE,
@@ -308,13 +312,13 @@ class Mistake(TransactionReader):
         has_gtid = bool(transaction.gtid)
         transaction.gtid = transaction.gtid or str(start)
         server_id = int.from_bytes(event[5:9], "little")
-        self.origins.append(Origin(transaction, start, has_gtid, committed, server_id, event))
+        self.originals.append(OriginalTransaction(transaction, start, has_gtid, committed, server_id, event))
         return True
 
     def _wants(self, table: TableName) -> bool:
-        is_wanted = self.matches(table, self.origins[-1])
-        if not is_wanted and table.database is not None and table not in self.origins[-1].other_tables:
-            self.origins[-1].other_tables += (table,)
+        is_wanted = self.matches(table, self.originals[-1])
+        if not is_wanted and table.database is not None and table not in self.originals[-1].other_tables:
+            self.originals[-1].other_tables += (table,)
             self.other_tables.add(table)
         return is_wanted
 
@@ -351,31 +355,31 @@ class Mistake(TransactionReader):
         shape = self._add_shape(StatementShape(changes))
         self._mapped.clear()
         for table, _ in changes:
-            if part := self.origins[-1].parts.get(table):
+            if part := self.originals[-1].parts.get(table):
                 if part.statements and part.statements[-1][1] is shape:
                     part.statements.pop()
                 part.statements.append((part.rows, shape))
 
     def _add_shape(self, shape: StatementShape) -> StatementShape:
         shape = self._shapes.setdefault(shape, shape)
-        origin = self.origins[-1]
-        if shape.changes and shape not in origin.statements:
-            origin.statements += (shape,)
+        original = self.originals[-1]
+        if shape.changes and shape not in original.statements:
+            original.statements += (shape,)
         return shape
 
     def _add_xa(self, transaction: Transaction, statement: bytes) -> None:  # noqa: ARG002
         _, verb, xid = statement.split(b" ", 2)
-        self.origins[-1].xid, self.origins[-1].ends_xa = xid, verb in (b"COMMIT", b"ROLLBACK")
+        self.originals[-1].xid, self.originals[-1].ends_xa = xid, verb in (b"COMMIT", b"ROLLBACK")
 
     def _keep(self, transaction: Transaction, run: RowRun) -> None:  # noqa: ARG002
-        self.origins[-1].records.append(self._extend(self.origins[-1], run))
+        self.originals[-1].records.append(self._extend(self.originals[-1], run))
 
-    def _extend(self, origin: Origin, run: RowRun) -> int:
+    def _extend(self, original: OriginalTransaction, run: RowRun) -> int:
         """Write the next changes of a part, and return their offset in the file."""
         name = run.table.map.name
-        part = origin.parts.get(name) or origin.parts.setdefault(name, Part(origin, name))
+        part = original.parts.get(name) or original.parts.setdefault(name, TransactionPart(original, name))
         offset = self._store(part.rows, run)
-        part.rows = part.left = part.rows + run.rows
+        part.rows = part.rows_left = part.rows + run.rows
         return offset
 
 

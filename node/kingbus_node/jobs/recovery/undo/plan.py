@@ -21,11 +21,11 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.groups import Group, group_pieces
 from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger
-from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Part, Piece
+from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Piece, TransactionPart
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
+from kingbus_node.jobs.recovery.undo.row_check import Assignment, RowCheck
 from kingbus_node.jobs.recovery.undo.source import check_writable
 from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION
-from kingbus_node.jobs.recovery.undo.survey import Assignment, Survey
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.jobs.recovery.undo.writer import Writer
 from kingbus_node.util.overlap import Overlapped
@@ -67,9 +67,9 @@ class UndoPlan:
         batch_rows: int,
         keeps_keys: Callable[[UndoTable], bool],
     ) -> None:
-        """For `keeps_keys`, see `Survey`."""
+        """For `keeps_keys`, see `RowCheck`."""
         self.tables = tables
-        self.steps = sum(part.left for part in mistake.parts)
+        self.steps = sum(part.rows_left for part in mistake.parts)
         self.pending = self.steps  # the steps below this have yet to be carried out
         self.writer = writer
         self._keeps_keys = keeps_keys
@@ -78,7 +78,7 @@ class UndoPlan:
         self._constraints = constraints
         self._batch_rows = batch_rows
         self._repeated = RepeatedKeys(())  # until `check` has found them
-        self._unrecorded: dict[Part, int] = {}  # what is left of each part, if no savepoint has said so yet
+        self._unrecorded: dict[TransactionPart, int] = {}  # what is left of each part, if no savepoint has said so yet
         # Tracing is ten times slower. Where nothing depends on the values, one batch shows that the server is exact.
         self._must_trace = (
             not self.writer.uses_events
@@ -107,7 +107,7 @@ class UndoPlan:
         counts = self._mistake.counts()
         names = {name for name, kind in counts if kind is not ChangeKind.DELETE}  # in which keys may repeat
         # A single statement rarely has a key twice. So one pass checks it on that assumption, and tests the assumption.
-        is_simple = len(counts) == len(self.tables) == sum(1 for part in self._mistake.parts if part.left)
+        is_simple = len(counts) == len(self.tables) == sum(1 for part in self._mistake.parts if part.rows_left)
         is_simple = is_simple and not any(table.lookup.is_scan for table in self.tables.values())
         groups = self._checked_groups() if is_simple else self._groups_of(names)
         self._repeated = RepeatedKeys(filter(lambda group: group.table.name in names, groups))
@@ -130,7 +130,7 @@ class UndoPlan:
 
     def _checked_groups(self, *, finds_reinserted: bool = False) -> Iterator[Group]:
         """Enter each batch in the ledger, and then yield its groups."""
-        survey = Survey(
+        survey = RowCheck(
             self._session,
             self._constraints,
             self._repeated,
@@ -241,7 +241,7 @@ class UndoPlan:
 
     def _commit(self, batch: Batch, *, has_written: bool) -> None:
         if batch.steps.start and not self.ledger.count_to_undo(range(batch.steps.start)):  # no transaction will follow
-            self._unrecorded = {part: 0 for part in self._mistake.parts if part.left}
+            self._unrecorded = {part: 0 for part in self._mistake.parts if part.rows_left}
         names = self._mistake.savepoint_names(self._unrecorded)
         self._session.run(_CHECK_GUARD)
         for statements in in_groups((f"SAVEPOINT {name}; RELEASE SAVEPOINT {name}" for name in names), 500):
@@ -291,8 +291,8 @@ class UndoPlan:
             with suppress(ServerError):  # a server that loses the connection rolls back by itself
                 session.run(_ROLLBACK, "SET SESSION autocommit = 1", timeout=_END_TIMEOUT)
 
-    def _survey(self, ledger: Ledger, *, lock: bool) -> Survey:
-        return Survey(self._session, self._constraints, self._repeated, ledger, lock=lock, plan=self.ledger)
+    def _survey(self, ledger: Ledger, *, lock: bool) -> RowCheck:
+        return RowCheck(self._session, self._constraints, self._repeated, ledger, lock=lock, plan=self.ledger)
 
     def _wait_for(self, work: Iterable[object]) -> None:
         for _ in work:

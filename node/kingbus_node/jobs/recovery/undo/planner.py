@@ -52,10 +52,10 @@ class Planner:
         """Yield the plan, with the results of `Choice.narrowed`."""
         session = self._session
         maps: dict[TableName, dict[MappedTable, Transaction]] = {}
-        for origin in mistake.origins:
-            for mapped in origin.transaction.maps:
-                if origin.parts[mapped.map.name].left:
-                    maps.setdefault(mapped.map.name, {}).setdefault(mapped, origin.transaction)
+        for original in mistake.originals:
+            for mapped in original.transaction.maps:
+                if original.parts[mapped.map.name].rows_left:
+                    maps.setdefault(mapped.map.name, {}).setdefault(mapped, original.transaction)
         keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
         keys = [replace(key, parent=self._staged.get(key.parent, key.parent)) for key in keys]
         inverter = prepare_session(session, mistake)
@@ -85,8 +85,8 @@ class Planner:
             return False
         if any(part.may_split_updates for part in mistake.parts if part.table == table.name):
             return False
-        undone = {origin.name for origin in mistake.origins} if chosen is mistake else set()
-        return not may_have_new_keys(self._session, self._log, table, mistake.origins[0], undone)
+        undone = {original.name for original in mistake.originals} if chosen is mistake else set()
+        return not may_have_new_keys(self._session, self._log, table, mistake.originals[0], undone)
 
     def _constraints(
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
@@ -114,7 +114,7 @@ class Planner:
         for batch in mistake.batches(self._request.batch_rows):
             self._session.tick()
             for part, _, _, run in batch.pieces:
-                refuse = part.origin.transaction.cannot_undo
+                refuse = part.original.transaction.cannot_undo
                 name = part.table
                 if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
                     raise refuse(
@@ -122,9 +122,9 @@ class Planner:
                         f"changed {name}, which has a stored column that is generated from a TIMESTAMP. The binlog "
                         "does not contain its old values, and they may depend on the time zone of their writer",
                     )
-                for cascade in cascades[name] if run.hides_cascades and not part.origin.is_complete else ():
+                for cascade in cascades[name] if run.hides_cascades and not part.original.is_completed_by_spare else ():
                     if any(map(cascade.acts_on, run.changes())):
-                        part.origin.transaction.tables[cascade.child or name] = None
+                        part.original.transaction.tables[cascade.child or name] = None
                         raise refuse(
                             Obstacle.CASCADE,
                             f"changed {name}, and a foreign key may have cascaded that to {cascade.child}. The binlog "

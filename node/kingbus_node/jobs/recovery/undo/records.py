@@ -33,7 +33,7 @@ def column_scope(position: int) -> int:
 
 class ProgressRecord(NamedTuple):
     digest: str  # of a part
-    left: int
+    rows_left: int
     scope: int
 
     @classmethod
@@ -47,11 +47,11 @@ class ProgressRecord(NamedTuple):
 
     def names(self) -> Iterator[str]:
         if self.scope == WHOLE:
-            yield f"kingbus_undo_{self.digest}_{self.left}"
+            yield f"kingbus_undo_{self.digest}_{self.rows_left}"
             return
         for word, shift in enumerate(range(0, self.scope.bit_length(), _WORD)):
             if bits := self.scope >> shift & (1 << _WORD) - 1:
-                yield f"kingbus_undo_{self.digest}_{self.left:x}_{word:x}_{bits:x}"
+                yield f"kingbus_undo_{self.digest}_{self.rows_left:x}_{word:x}_{bits:x}"
 
 
 class RangeRecord(NamedTuple):

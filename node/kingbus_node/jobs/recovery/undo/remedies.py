@@ -78,7 +78,7 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
     assert group.after is not None
     table = group.table
     field = group.table.fields[position]
-    if position in table.stamped:
+    if position in table.auto_updated:
         return True
     name = field.name.lower().replace("_", "")
     is_number = field.column.type in INTEGERS

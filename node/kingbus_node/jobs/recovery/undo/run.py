@@ -25,21 +25,21 @@ from kingbus_node.jobs.recovery.undo.conflicts import (
     ConflictFile,
 )
 from kingbus_node.jobs.recovery.undo.former_keys import check_former_keys
+from kingbus_node.jobs.recovery.undo.later_log import LaterLog
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.matches import Matches
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.migrations.old_members import OldMembers
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction, TransactionPart
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.planner import Planner
 from kingbus_node.jobs.recovery.undo.remedies import Unrestored
 from kingbus_node.jobs.recovery.undo.report import report_conflicts, report_needless
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableConflictsError, UndoRequest, UndoResult
-from kingbus_node.jobs.recovery.undo.returning import Returning
 from kingbus_node.jobs.recovery.undo.selection import Selection
-from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
+from kingbus_node.jobs.recovery.undo.table_restorer import TableRestorer
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import collecting_rarely
 from kingbus_node.util.suggestions import shell_words, suggest
@@ -94,16 +94,16 @@ class UndoRun:
             except CannotUndoError as error:
                 arguments, has_spare = self._request.arguments, self._request.spare is not None
                 if isinstance(error, NeedsOldDefinitionError) and has_spare and not compares_all:
-                    self._attempt(gtids, [origin.start for origin in mistake.origins], compares_all=True)
+                    self._attempt(gtids, [original.start for original in mistake.originals], compares_all=True)
                     return
-                raise with_advice(error, mistake.origins, session, arguments, has_spare=has_spare) from error
+                raise with_advice(error, mistake.originals, session, arguments, has_spare=has_spare) from error
             except BinlogError as error:
                 raise OperationError(f"cannot read the cluster's binlogs: {error}") from error
             except sqlite3.Error as error:
                 raise OperationError(f"cannot write a temporary file: {error}. Check the space in TMPDIR") from error
 
     def _complete(self, mistake: Mistake, selection: Selection, *, compares_all: bool) -> None:
-        self.result.transactions = len(mistake.origins)
+        self.result.transactions = len(mistake.originals)
         if self._request.spare is not None:
             from kingbus_node.jobs.recovery.undo.spare.steps import complete_from_spare
 
@@ -115,17 +115,17 @@ class UndoRun:
     def _undo(self, mistake: Mistake) -> None:
         session = self._session
         result = self.result
-        _check_events(mistake.origins)
+        _check_events(mistake.originals)
         if not mistake.parts and not mistake.lost:
             if self._request.tables:
                 others = list_some(sorted(map(str, mistake.other_tables)))
                 only = f", only {others}" if others else ""
                 raise OperationError(f"the transactions changed no table that --table names{only}. Check the pattern")
             return
-        check_own_writes(session, mistake.origins)
-        since = LogSince(mistake, self._log, self._fold)
+        check_own_writes(session, mistake.originals)
+        since = LaterLog(mistake, self._log, self._fold)
         since.catch_up(session)
-        result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
+        result.rows_undone_before = sum(part.rows - part.rows_left for part in mistake.parts)
         result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
         choice = self._request.choice
         file = ConflictFile(self._request.save_dir, mistake, str(choice))
@@ -133,15 +133,15 @@ class UndoRun:
         if result.undone_by and file.path.exists():
             result.saved_to = file.path
         if not self._request.accept_cascades:  # with a spare server, only the children may be left to undo
-            parts = [part for part in mistake.parts if part.left or self._request.spare is not None]
+            parts = [part for part in mistake.parts if part.rows_left or self._request.spare is not None]
             check_former_keys(session, mistake, parts, since.dropped_keys)
-        returning = Returning(session, mistake, since.returns.pending, choice)
-        left = sum(part.left for part in mistake.parts)
+        returning = TableRestorer(session, mistake, since.returns.pending, choice)
+        left = sum(part.rows_left for part in mistake.parts)
         if not left and not returning.tables:
             return
         result.is_finished = False
         _check_numbering(mistake, since)
-        migrations = since.hand_over()
+        migrations = since.take_migrations()
         since.check()
         if others := list_some(sorted(map(str, mistake.other_tables))):
             session.observer.note(f"The transactions have also changed {others}. Your options leave those changes out.")
@@ -161,9 +161,9 @@ class UndoRun:
     def _undo_rows(
         self,
         mistake: Mistake,
-        migrations: dict[Part, list[Migration]],
-        since: LogSince,
-        returning: Returning,
+        migrations: dict[TransactionPart, list[Migration]],
+        since: LaterLog,
+        returning: TableRestorer,
         file: ConflictFile,
     ) -> None:
         session = self._session
@@ -222,7 +222,7 @@ class UndoRun:
             note(f"  --keep-column (not recommended, because these may be the damaged values): {values}")
         return options
 
-    def _count_conflicts(self, mistake: Mistake, since: LogSince, planner: Planner, kept: Sequence[str]) -> int:
+    def _count_conflicts(self, mistake: Mistake, since: LaterLog, planner: Planner, kept: Sequence[str]) -> int:
         """Check the remaining changes once more with some columns kept, and return the number of conflicts."""
         session = self._session
         choice = self._request.choice.keeping(kept)
@@ -236,16 +236,16 @@ class UndoRun:
                 return trial.ledger.count()
         return self.result.conflicts
 
-    def _describe(self, mistake: Mistake, returning: Returning) -> None:
+    def _describe(self, mistake: Mistake, returning: TableRestorer) -> None:
         session = self._session
-        origins = mistake.origins
+        originals = mistake.originals
         note = self._session.observer.note
-        named = origins[0].name if len(origins) == 1 else f"{len(origins):,} transactions"
+        named = originals[0].name if len(originals) == 1 else f"{len(originals):,} transactions"
         note(f"To undo on {session.address}: {named}")
         for line in describe_counts(mistake.counts()):
             note(f"  {line}")
         if done := self.result.rows_undone_before:
-            left = sum(part.left for part in mistake.parts)
+            left = sum(part.rows_left for part in mistake.parts)
             note(f"An earlier run has undone or skipped {done:,} of {done + left:,} row changes.")
         status = read_binlog_status(session)
         if status is not None and status.filters:
@@ -253,7 +253,7 @@ class UndoRun:
         for line in returning.describe():
             note(line)
 
-    def _carry_out(self, plan: UndoPlan, since: LogSince, returning: Returning, report: Callable[[], None]) -> None:
+    def _carry_out(self, plan: UndoPlan, since: LaterLog, returning: TableRestorer, report: Callable[[], None]) -> None:
         if not plan.ledger.count_to_undo(range(plan.steps)):
             return
         self._confirm(since)
@@ -262,7 +262,7 @@ class UndoRun:
             self.result.rows += rows
             self.result.batches += 1
 
-    def _confirm(self, since: LogSince) -> None:
+    def _confirm(self, since: LaterLog) -> None:
         """Ask once, before the first change."""
         if self._is_confirmed or self._session.observer.dry_run:
             return
@@ -279,22 +279,22 @@ class UndoRun:
         return name.lower() if self._ignores_case else name
 
 
-def _check_events(origins: Sequence[Origin]) -> None:
-    prepared = {origin.xid for origin in origins if origin.transaction.is_prepared}
-    for origin in origins:
-        if origin.transaction.refusal is not None:
-            raise origin.transaction.refusal
-        if origin.ends_xa and origin.xid not in prepared:
+def _check_events(originals: Sequence[OriginalTransaction]) -> None:
+    prepared = {original.xid for original in originals if original.transaction.is_prepared}
+    for original in originals:
+        if original.transaction.refusal is not None:
+            raise original.transaction.refusal
+        if original.ends_xa and original.xid not in prepared:
             reason = "only ends an XA transaction. Name its XA PREPARE, which `kingbus binlogs search` lists"
-            raise origin.transaction.cannot_undo(Obstacle.XA, reason)
+            raise original.transaction.cannot_undo(Obstacle.XA, reason)
 
 
-def _check_numbering(mistake: Mistake, since: LogSince) -> None:
+def _check_numbering(mistake: Mistake, since: LaterLog) -> None:
     """Refuse to continue an undo whose savepoints count other changes."""
     for part in mistake.parts:
-        if part.left and part.is_begun_otherwise and not since.taken_back_by:
+        if part.rows_left and part.has_other_numbering and not since.taken_back_by:
             problem = (
-                f"an earlier run, up to {since.undone_by}, has undone changes of {part.origin.name} to {part.table}"
+                f"an earlier run, up to {since.undone_by}, has undone changes of {part.original.name} to {part.table}"
             )
             if part.columns is None:
                 raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)

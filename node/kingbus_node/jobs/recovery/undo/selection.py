@@ -17,7 +17,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus_node.dbserver.facts.tables import has_triggers, read_table
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
-from kingbus_node.jobs.recovery.undo.origin import Origin, StatementShape, TableKind
+from kingbus_node.jobs.recovery.undo.original import OriginalTransaction, StatementShape, TableKind
 
 
 class InseparableError(CannotUndoError):
@@ -56,81 +56,81 @@ class Selection:
         words = [repr((name, one.database.pattern, one.table.pattern)) for name in options for one in options[name]]
         return sorted([*words, *map(str, self._kinds), f"effects {self._with_effects}"]) if words else []
 
-    def wants(self, table: TableName, origin: Origin | None = None) -> bool:
+    def wants(self, table: TableName, original: OriginalTransaction | None = None) -> bool:
         """Return whether a table has selected changes of a transaction, or by default of any."""
         if self._is_kept(table):
             return False
         if table.database is None and self._tables:
             return False
-        if origin is None:
+        if original is None:
             return self._is_named(table) or bool(self._whole) or table in self._reached
-        if origin.name in self._whole or table in self._effects.get(origin.name, ()):
+        if original.name in self._whole or table in self._effects.get(original.name, ()):
             return True
-        return self._is_named(table) and table not in self._left_out.get(origin.name, ())
+        return self._is_named(table) and table not in self._left_out.get(original.name, ())
 
-    def follow_statements(self, origins: list[Origin]) -> bool:
+    def follow_statements(self, originals: list[OriginalTransaction]) -> bool:
         """Select the logged changes, and remove the transactions that only have other types of change. Return whether
         the transactions must be read again, because they have selected changes in tables that were passed over.
         """
         if not self._with_effects or not (self._tables or self._kinds):
             return False
         remaining = []
-        for origin in origins:
-            selected, others = self._split(origin)
+        for original in originals:
+            selected, others = self._split(original)
             if selected or not any(self._is_named(table) for table, _ in others):
-                remaining.append(origin)
-            if selected and not others and not origin.transaction.has_ddl and all(all(one) for one, _ in selected):
-                self._whole.add(origin.name)
+                remaining.append(original)
+            if selected and not others and not original.transaction.has_ddl and all(all(one) for one, _ in selected):
+                self._whole.add(original.name)
                 continue
-            self._add_effects(origin, _tables(selected))
-            for part in (part for part in origin.parts.values() if part.table in _tables(others)):
+            self._add_effects(original, _tables(selected))
+            for part in (part for part in original.parts.values() if part.table in _tables(others)):
                 part.selected = {
                     shape: frozenset(kind for table, kind in self._selected[shape] if table == part.table)
                     for _, shape in part.statements
                 }
-        origins[:] = remaining
-        return any(self.wants(table, origin) for origin in origins for table in origin.other_tables)
+        originals[:] = remaining
+        return any(self.wants(table, original) for original in originals for table in original.other_tables)
 
-    def follow_cascades(self, incomplete: Mapping[Origin, Collection[TableName]]) -> None:
+    def follow_cascades(self, incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> None:
         """Select the changes that only a spare server can show. `incomplete` is the result of `find_incomplete`."""
-        for origin, lacking in incomplete.items() if self._with_effects and (self._tables or self._kinds) else ():
-            if origin.name in self._whole or origin.transaction.has_ddl:
+        for original, lacking in incomplete.items() if self._with_effects and (self._tables or self._kinds) else ():
+            if original.name in self._whole or original.transaction.has_ddl:
                 continue
-            selected, others = self._split(origin)
+            selected, others = self._split(original)
             by_type = any(self._is_named(table) for table, _ in others)
-            for shape in (shape for shape in origin.statements if shape.is_text and others):
+            for shape in (shape for shape in original.statements if shape.is_text and others):
                 for table in _tables(shape.changes if by_type else self._selected[shape]):
                     if all(table) and self._has_triggers(table):
-                        raise _inseparable(origin, f"the tables that the triggers of {table} write")
+                        raise _inseparable(original, f"the tables that the triggers of {table} write")
             own = self._cascaded(selected)
             foreign = self._cascaded(others)
             reached = own | _tables(selected)
             shared = foreign | _tables(others)
             for table in sorted(reached & shared & {*own, *foreign, *lacking}):
                 if not self._is_kept(table) and (by_type or not self._is_named(table)):
-                    raise _inseparable(origin, str(table))
-            self._add_effects(origin, own)
+                    raise _inseparable(original, str(table))
+            self._add_effects(original, own)
             if by_type:
-                self._left_out[origin.name] = shared - reached
+                self._left_out[original.name] = shared - reached
 
-    def _add_effects(self, origin: Origin, tables: Iterable[TableName]) -> None:
+    def _add_effects(self, original: OriginalTransaction, tables: Iterable[TableName]) -> None:
         for table in tables:
             if not self._is_named(table):
-                self._effects.setdefault(origin.name, set()).add(table)
+                self._effects.setdefault(original.name, set()).add(table)
                 self._reached.add(table)
 
-    def _split(self, origin: Origin) -> tuple[set[TableKind], set[TableKind]]:
+    def _split(self, original: OriginalTransaction) -> tuple[set[TableKind], set[TableKind]]:
         """Return a transaction's selected changes, and its others. A table and a type can be among both."""
         selected = set[TableKind]()
         others = set[TableKind]()
-        for shape in origin.statements:
+        for shape in original.statements:
             if shape not in self._selected:
-                self._selected[shape] = self._select(shape, origin)
+                self._selected[shape] = self._select(shape, original)
             selected |= self._selected[shape]
             others |= set(shape.changes) - self._selected[shape]
         return selected, others
 
-    def _select(self, shape: StatementShape, origin: Origin) -> frozenset[TableKind]:
+    def _select(self, shape: StatementShape, original: OriginalTransaction) -> frozenset[TableKind]:
         selected: set[TableKind] = set()
         tables = list(dict.fromkeys(table for table, _ in shape.changes))
         for number, table in enumerate(tables):
@@ -145,7 +145,7 @@ class Selection:
             effects = tables[number + 1 :]
             if effects and (self._has_triggers(table) or self._keys_to(table)):
                 if named and named != own and not all(map(self._is_kept, effects)):  # as after REPLACE
-                    raise _inseparable(origin, ", ".join(map(str, effects)))
+                    raise _inseparable(original, ", ".join(map(str, effects)))
                 selected |= {change for change in shape.changes if named and change[0] in effects}
                 break
         return frozenset(selected)
@@ -184,9 +184,9 @@ def _tables(changes: Iterable[TableKind]) -> set[TableName]:
     return {table for table, _ in changes}
 
 
-def _inseparable(origin: Origin, tables: str) -> InseparableError:
+def _inseparable(original: OriginalTransaction, tables: str) -> InseparableError:
     return InseparableError(
-        f"--table or --type selects only a part of {origin.name}, and Kingbus cannot tell which changes to {tables} "
+        f"--table or --type selects only a part of {original.name}, and Kingbus cannot tell which changes to {tables} "
         "belong to that part",
         Obstacle.STATEMENT,
     )

@@ -16,7 +16,7 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.history import check_history
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 
 _ARRIVAL_WAIT: Final = 20.0  # seconds
 
@@ -61,10 +61,10 @@ def check_writable(session: DbaSession) -> None:
         )
 
 
-def check_own_writes(session: DbaSession, origins: Iterable[Origin]) -> None:
+def check_own_writes(session: DbaSession, originals: Iterable[OriginalTransaction]) -> None:
     """Raise OperationError if the server replicates, and a transaction was written by another server."""
     own = read_identity(session, as_member=False).server_id
-    foreign = next((origin for origin in origins if origin.server_id != own), None)
+    foreign = next((original for original in originals if original.server_id != own), None)
     if foreign and any(channel.connected or channel.applying for channel in read_channels(session)):
         raise OperationError(
             f"{session.address} is a replica, and {foreign.name} was written by the server with server_id "

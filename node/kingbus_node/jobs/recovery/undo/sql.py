@@ -41,7 +41,7 @@ def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | 
     assignments = [
         *(f"{quote_name(one.name)} = {_literal(table, one, before[one.position])}" for one in table.fields_at(undone)),
         # Or the server would set it to the present time.
-        *(f"{column} = {column}" for column in map(quote_name, table.names(table.stamped.difference(undone)))),
+        *(f"{column} = {column}" for column in map(quote_name, table.names(table.auto_updated.difference(undone)))),
     ]
     return f"UPDATE {name} SET {', '.join(assignments)} WHERE {_condition(table, after)}" if undone else ""
 
@@ -49,7 +49,7 @@ def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | 
 def check_spelling(table: UndoTable, change: RowChange) -> None:
     """Raise CannotUndoError if SQL cannot spell an old value of a row."""
     before, after = (change.table.values(image) if image else {} for image in (change.before, change.after))
-    for position in table.documents:
+    for position in table.json_columns:
         if (data := before.get(position)) and data != after.get(position) and has_sql_types(data):
             raise CannotUndoError(
                 f"a JSON value in {table.name} holds a DECIMAL, a time or bytes, which SQL would turn into another "

@@ -35,8 +35,10 @@ class UndoTable:
         columns = matched.definition.columns
         self.fields: Mapping[int, Field] = {field.position: field for field in matched.fields}
         self.plain = [position for position in self.fields if not columns[position].formula]
-        self.stamped = frozenset(position for position in self.plain if columns[position].is_stamped)
-        self.documents = [position for position in self.plain if self.fields[position].column.type is ColumnType.JSON]
+        self.auto_updated = frozenset(position for position in self.plain if columns[position].is_stamped)
+        self.json_columns = [
+            position for position in self.plain if self.fields[position].column.type is ColumnType.JSON
+        ]
         self.key = [field.position for field in matched.key] or self.plain
         self.lookup = RowLookup(self.name, self.fields_at(self.key), matched.index, is_scan=not matched.key)
         self.formulas = _formulas(matched, read_unenforced_checks(session, self.name))

@@ -28,8 +28,8 @@ from kingbus_node.jobs.recovery.inversion.lookup import in_groups
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.undo.groups import Group
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Piece
+from kingbus_node.jobs.recovery.undo.row_check import Assignment
 from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION, check_spelling, inverse_sql
-from kingbus_node.jobs.recovery.undo.survey import Assignment
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.suggestions import shell_words
 
@@ -56,7 +56,7 @@ def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
         f"SET SESSION innodb_lock_wait_timeout = {_LOCK_WAIT}",
         "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # locks no gaps, in which applications insert
     ])  # fmt: skip
-    inverter = Inverter(session.dialect, mistake.origins[-1].transaction.format_description)
+    inverter = Inverter(session.dialect, mistake.originals[-1].transaction.format_description)
     # The first statement leaves a state that only the others end, so they are tried before it too.
     return inverter if _may_run(session, [*inverter.opening[1:], *inverter.opening]) else None
 
@@ -102,7 +102,7 @@ class Writer:
         """Raise CannotUndoError unless the old values of these rows can be written exactly."""
         for piece in () if self.uses_events else pieces:
             table = self._tables[piece.part.table]
-            for change in piece.run.changes() if table.documents else ():
+            for change in piece.run.changes() if table.json_columns else ():
                 check_spelling(table, change)
 
     def write(self, packets: Iterable[Sequence[str]]) -> bool:

@@ -15,7 +15,7 @@ from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.migrations.old_members import OldMembers
 from kingbus_node.jobs.recovery.undo.migrations.table import Conversion, PresentTable
 from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError, UnknownDefinitionError
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, TransactionPart
 from kingbus_node.util.listing import list_some
 
 
@@ -30,14 +30,17 @@ class Migrated:
 
 
 def follow_migrations(
-    session: DbaSession, mistake: Mistake, migrations: Mapping[Part, Sequence[Migration]], members: OldMembers
+    session: DbaSession,
+    mistake: Mistake,
+    migrations: Mapping[TransactionPart, Sequence[Migration]],
+    members: OldMembers,
 ) -> Migrated:
     """Give those parts the present columns of their tables. Raises CannotUndoError and ServerError."""
     result = Migrated()
     tables: dict[TableName, PresentTable] = {}
     conversions: dict[tuple[bytes, int, bool], Conversion] = {}
 
-    def conversion_of(part: Part, run: RowRun) -> Conversion:
+    def conversion_of(part: TransactionPart, run: RowRun) -> Conversion:
         key = run.table.definition, len(migrations[part]), part.columns is None
         if key not in conversions:
             is_oldest = part.table not in tables
@@ -54,14 +57,14 @@ def follow_migrations(
         part.sources = tuple(conversions[key].sources)
         return conversions[key]
 
-    def convert(part: Part, run: RowRun) -> RowRun:
+    def convert(part: TransactionPart, run: RowRun) -> RowRun:
         session.tick()
         try:
             return conversion_of(part, run).convert(run)
         except UncertainError as error:
             lacks_definition = isinstance(error, UnknownDefinitionError) and part.columns is None
             raise (NeedsOldDefinitionError if lacks_definition else CannotUndoError)(
-                f"{part.origin.name} changed {part.table}, which was altered since by {_names(migrations[part])}: "
+                f"{part.original.name} changed {part.table}, which was altered since by {_names(migrations[part])}: "
                 f"{error}",
                 Obstacle.TABLE_CHANGED,
             ) from error
@@ -71,7 +74,7 @@ def follow_migrations(
 
 
 def _check_triggers(session: DbaSession, mistake: Mistake) -> None:
-    for table in sorted({part.table for part in mistake.parts if part.left}):
+    for table in sorted({part.table for part in mistake.parts if part.rows_left}):
         if has_triggers(session, table):
             raise UncertainError(f"only SQL can compute its generated columns, and would run the triggers of {table}")
 

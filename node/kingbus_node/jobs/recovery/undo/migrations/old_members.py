@@ -24,7 +24,7 @@ from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
 from kingbus_node.jobs.recovery.search.scanner import Scanner
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.migrations.members import MemberHistory, Members
-from kingbus_node.jobs.recovery.undo.origin import Origin, Part
+from kingbus_node.jobs.recovery.undo.original import OriginalTransaction, TransactionPart
 from kingbus_node.store.errors import StoreError
 
 _HOUR: Final = 3600 * SECOND
@@ -42,25 +42,25 @@ class OldMembers:
         self._log = log
         self._fold = fold
         self._cache = cache
-        self._search = lru_cache(1)(lambda origin: (list[MemberHistory](), self._histories(origin)))
+        self._search = lru_cache(1)(lambda original: (list[MemberHistory](), self._histories(original)))
 
-    def find(self, part: Part, column: str) -> Members | None:
+    def find(self, part: TransactionPart, column: str) -> Members | None:
         """Return the members of a column just before a change, or None if nothing shows them."""
-        tried, further = self._search(part.origin)
+        tried, further = self._search(part.original)
         while not (found := next(filter(None, (history.of(part.table, column) for history in tried)), None)):
             if (history := next(further, None)) is None:
                 return None
             tried.append(history)
         return found
 
-    def _histories(self, origin: Origin) -> Iterator[MemberHistory]:
+    def _histories(self, original: OriginalTransaction) -> Iterator[MemberHistory]:
         """Yield histories that end just before a transaction, the cheapest first."""
         served = ServedBinlogs(self._context.client)
-        yield self._from_log(served.read(max(0, origin.committed - _HOUR)), origin)
+        yield self._from_log(served.read(max(0, original.committed - _HOUR)), original)
         note = self._source.observer.note_once
         note("Looking for the old members of an ENUM or SET column in the backups and in earlier binlogs …")
         try:
-            yield self._from_backup(origin)
+            yield self._from_backup(original)
         except (OperationError, StoreError) as error:
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
@@ -69,13 +69,13 @@ class OldMembers:
         for log in (served, self._log):
             log.starts_at_oldest &= log is served
             with suppress(CannotUndoError):  # the archive cannot be read
-                while not log.starts_at_oldest and age < origin.committed:
+                while not log.starts_at_oldest and age < original.committed:
                     age *= _GROWTH
-                    yield self._from_log(log.read(max(0, origin.committed - age)), origin)
+                    yield self._from_log(log.read(max(0, original.committed - age)), original)
 
-    def _from_log(self, runs: Iterable[Run | Gap], origin: Origin) -> MemberHistory:
+    def _from_log(self, runs: Iterable[Run | Gap], original: OriginalTransaction) -> MemberHistory:
         def watch(statement: Statement, _name: str, place: FilePosition) -> None:
-            if not place.reaches(origin.start) and place.file != broken_file:
+            if not place.reaches(original.start) and place.file != broken_file:
                 history.take(statement)
 
         history, scanner = MemberHistory(self._fold), Scanner(Criteria(kinds=frozenset()), None, watch)
@@ -89,11 +89,11 @@ class OldMembers:
                 self._source.tick()
                 if isinstance(found, Gap):  # which may hide DDL
                     history, has_gap_inside = MemberHistory(self._fold), not found.is_placed
-                elif scanner.last is not None and scanner.last.reaches(origin.start):
+                elif scanner.last is not None and scanner.last.reaches(original.start):
                     return history
         return MemberHistory(self._fold)
 
-    def _from_backup(self, origin: Origin) -> MemberHistory:
+    def _from_backup(self, original: OriginalTransaction) -> MemberHistory:
         """Read the definitions of the newest dump before a transaction, and the DDL between the two."""
         from kingbus_node.jobs.copies.dump_contents import DumpContents
         from kingbus_node.jobs.copies.sql_dump import SqlDump
@@ -106,7 +106,9 @@ class OldMembers:
         history = MemberHistory(self._fold)
         context = replace(self._context, archive_name=self._log.archive.parts[-1].name)
         target = (
-            RestoreTarget(gtid=origin.name, before=True) if origin.has_gtid else RestoreTarget(position=origin.start)
+            RestoreTarget(gtid=original.name, before=True)
+            if original.has_gtid
+            else RestoreTarget(position=original.start)
         )
         with (
             tempfile.TemporaryDirectory(prefix="kingbus-undo-", dir=self._cache) as directory,

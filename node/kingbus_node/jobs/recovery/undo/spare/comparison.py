@@ -16,9 +16,9 @@ from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.jobs.recovery.inversion.forms import EXACT_SESSION
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA, Difference
-from kingbus_node.jobs.recovery.undo.spare.workbench import CONNECTIONS, Workbench
+from kingbus_node.jobs.recovery.undo.spare.sessions import CONNECTIONS, ComparisonSessions
 
 _SLICED_RANGE: Final = 10_000  # of keys, from which several connections share a table
 _INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
@@ -29,9 +29,16 @@ _INDEX: Final = f"{SCHEMA}.lookup"
 class Comparison:
     """One table around one transaction. In its SQL, ``o`` is a row from before that, and ``n`` one from after it."""
 
-    def __init__(self, bench: Workbench, number: int, origin: Origin, name: TableName, table: TableDefinition) -> None:
-        self._bench = bench
-        self._origin = origin
+    def __init__(
+        self,
+        sessions: ComparisonSessions,
+        number: int,
+        original: OriginalTransaction,
+        name: TableName,
+        table: TableDefinition,
+    ) -> None:
+        self._sessions = sessions
+        self._original = original
         self._name = name
         self._definition = table
         self._table = quote_table(name)
@@ -48,12 +55,12 @@ class Comparison:
         self.key = [] if self._index is None else [named[column] for column in self._index.columns]
         self._rows = self._old_rows = self._new_rows = 0
         # This has the table's columns, also the hidden ones, but neither its triggers nor its foreign keys.
-        bench.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
+        sessions.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
 
     def keep_rows(self, *, in_place: bool) -> None:
         """Remember the rows before the transaction. `in_place`: the server will not apply it."""
         if in_place:
-            self._copies, self._rows = [self._table], self._bench.count([self._table])
+            self._copies, self._rows = [self._table], self._sessions.count([self._table])
             return
         self._ranges = self._divide()
         select = f"SELECT {_listed('o', self._stored)} FROM {self._table} o"
@@ -64,7 +71,9 @@ class Comparison:
         if not self.key or self.key[0].type not in _INTEGERS:
             return self._ranges
         first = self.key[0].quoted_name
-        low, high = (int(self._bench.run(f"SELECT {end}({first}) FROM {self._table}") or 0) for end in ("MIN", "MAX"))
+        low, high = (
+            int(self._sessions.run(f"SELECT {end}({first}) FROM {self._table}") or 0) for end in ("MIN", "MAX")
+        )
         if high - low < _SLICED_RANGE:
             return self._ranges
         cuts = [low + (high - low) * number // CONNECTIONS for number in range(1, CONNECTIONS)]
@@ -73,11 +82,11 @@ class Comparison:
 
     def _store(self, role: str, selects: Iterable[str]) -> tuple[list[str], int]:
         tables = {f"{self._prefix}_{role}_{number}": select for number, select in enumerate(selects)}
-        return list(tables), self._bench.store(tables)
+        return list(tables), self._sessions.store(tables)
 
     def compare(self, *, is_emptied: bool) -> None:
         """Keep only the rows that differ, after the transaction."""
-        rows = 0 if is_emptied else self._bench.count(f"{self._table} WHERE {one}" for one in self._ranges)
+        rows = 0 if is_emptied else self._sessions.count(f"{self._table} WHERE {one}" for one in self._ranges)
         if not rows:
             self._old, self._old_rows = self._copies, self._rows
             return
@@ -85,10 +94,10 @@ class Comparison:
             self._compare_by_key(rows)
         else:
             self._compare_by_values()
-        self._bench.drop([*self._copies, _INDEX])
+        self._sessions.drop([*self._copies, _INDEX])
 
     def _compare_by_key(self, rows: int) -> None:
-        bench = self._bench
+        sessions = self._sessions
         table = self._table
         first = self.key[0].quoted_name
         old, new = (f"SELECT {_listed(row, self._stored)} FROM" for row in "on")
@@ -102,16 +111,16 @@ class Comparison:
         if rows != self._rows - self._old_rows + self._new_rows:
             key = _listed("", self.key)
             empty = f"SELECT {key} FROM {self._copies[0]} LIMIT 0"
-            bench.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {empty}")
-            bench.run_all([f"INSERT INTO {_INDEX} ({key}) SELECT {key} FROM {copy}" for copy in self._copies])
+            sessions.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {empty}")
+            sessions.run_all([f"INSERT INTO {_INDEX} ({key}) SELECT {key} FROM {copy}" for copy in self._copies])
             added = f"{new} {table} n LEFT JOIN {_INDEX} o {on_key} WHERE o.{first} IS NULL"
-            bench.run(f"INSERT INTO {self._new[0]} ({_listed('', self._stored)}) {added}")
-            self._new_rows = bench.count(self._new)
+            sessions.run(f"INSERT INTO {self._new[0]} ({_listed('', self._stored)}) {added}")
+            self._new_rows = sessions.count(self._new)
 
     def _key_parts(self) -> str:
         assert self._index is not None
         database, table, index = (quote(str(name)) for name in (*self._name, self._index.name))
-        parts = self._bench.session.query(
+        parts = self._sessions.session.query(
             f"SELECT COLUMN_NAME, SUB_PART FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {database} "
             f"AND TABLE_NAME = {table} AND INDEX_NAME = {index} ORDER BY SEQ_IN_INDEX"
         )
@@ -121,7 +130,7 @@ class Comparison:
         """Keep all copies of each row whose number of copies has changed."""
         digest = _digest(self._plain)
         (copy,) = self._copies
-        self._bench.run(
+        self._sessions.run(
             f"CREATE TABLE {_INDEX} (digest BINARY(32) PRIMARY KEY) ENGINE = InnoDB SELECT digest FROM ("
             f"SELECT {digest} AS digest, -1 AS delta FROM {copy} o UNION ALL SELECT {digest}, 1 "
             f"FROM {self._table} o) counted GROUP BY digest HAVING SUM(delta) <> 0"
@@ -134,13 +143,13 @@ class Comparison:
     def log(self) -> Difference:
         """Write the old and then the new rows to the binlog, once the replay has ended. Also raises CannotUndoError."""
         for rows in (*self._old, *self._new):
-            if self._bench.run(f"SELECT 1 FROM {rows} LIMIT 1"):
+            if self._sessions.run(f"SELECT 1 FROM {rows} LIMIT 1"):
                 self._log_rows(rows)
-        self._bench.drop({*self._old, *self._new, self._logged} - {self._table})
+        self._sessions.drop({*self._old, *self._new, self._logged} - {self._table})
         positions = {column.name.lower(): at for at, column in enumerate(self._definition.columns)}
         others = (index for index in self._definition.unique_indexes if index != self._index and all(index.columns))
         return Difference(
-            self._origin.name,
+            self._original.name,
             self._name,
             self._definition.columns,
             self._old_rows,
@@ -150,18 +159,18 @@ class Comparison:
         )
 
     def _log_rows(self, rows: str) -> None:
-        bench = self._bench
+        sessions = self._sessions
         columns = _listed("", self._plain)
         is_computed = self._stored != self._plain
-        bench.run(f"TRUNCATE TABLE {self._logged}")
+        sessions.run(f"TRUNCATE TABLE {self._logged}")
         if is_computed:  # in the zone that its writer most likely had
-            bench.run("SET SESSION time_zone = @@GLOBAL.time_zone")
-        bench.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._origin.server_id)
-        bench.run(EXACT_SESSION)
+            sessions.run("SET SESSION time_zone = @@GLOBAL.time_zone")
+        sessions.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._original.server_id)
+        sessions.run(EXACT_SESSION)
         checksum = f"SELECT SUM(CRC32({_digest(self._stored)})) FROM"
-        if is_computed and bench.run(f"{checksum} {rows} o") != bench.run(f"{checksum} {self._logged} o"):
+        if is_computed and sessions.run(f"{checksum} {rows} o") != sessions.run(f"{checksum} {self._logged} o"):
             reason = f"changed {self._name}, in which a stored column cannot be computed again, as in another time zone"
-            raise self._origin.transaction.cannot_undo(Obstacle.GENERATED_COLUMN, reason)
+            raise self._original.transaction.cannot_undo(Obstacle.GENERATED_COLUMN, reason)
 
 
 def _listed(row: str, columns: Sequence[TableColumn]) -> str:

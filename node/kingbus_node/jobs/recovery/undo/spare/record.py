@@ -19,7 +19,7 @@ from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.inventory import UNDO_SCHEMA
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.series import Series
 from kingbus_node.util.typed_json import decode, encode
 
@@ -52,13 +52,15 @@ class StoredTable(NamedTuple):
 
     @classmethod
     def of(cls, lost: LostTable) -> Self:
-        return cls(lost.origin.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers)
+        return cls(
+            lost.original.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers
+        )
 
-    def lost_by(self, origin: Origin) -> LostTable:
-        removal = origin.transaction.removal
+    def lost_by(self, original: OriginalTransaction) -> LostTable:
+        removal = original.transaction.removal
         create = CreateTable(self.create, {})
         assert removal is not None
-        return LostTable(origin, removal, self.name, self.definition, create, self.create_database, self.triggers)
+        return LostTable(original, removal, self.name, self.definition, create, self.create_database, self.triggers)
 
 
 @dataclass(frozen=True, slots=True)

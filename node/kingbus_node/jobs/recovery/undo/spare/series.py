@@ -134,5 +134,7 @@ class _RowReader(TransactionReader):
     @staticmethod
     def _refuse(transaction: Transaction, obstacle: Obstacle, reason: str) -> None:
         is_unrelated = obstacle is Obstacle.NON_TRANSACTIONAL and not transaction.tables
-        if obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated:  # `Reach` has judged statements
+        if (
+            obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated
+        ):  # `AffectedTableFinder` has judged statements
             raise NotTraceableError(str(transaction.cannot_undo(obstacle, reason)))

@@ -25,17 +25,17 @@ from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.restore.workspace import workspace
 from kingbus_node.jobs.recovery.undo.advice import spare_helps
+from kingbus_node.jobs.recovery.undo.later_log import LaterLog
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction, TransactionPart
 from kingbus_node.jobs.recovery.undo.request import UndoRequest
 from kingbus_node.jobs.recovery.undo.selection import Selection
-from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
-from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
+from kingbus_node.jobs.recovery.undo.spare.incomplete import find_incomplete
 from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes, ordered_rows
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
-from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareError, Rehearsal, check_kind
+from kingbus_node.jobs.recovery.undo.spare.restore import NothingToCompareError, SpareRestore, check_kind
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
@@ -97,21 +97,21 @@ def complete_from_spare(
                 context.observer.note(f"The transactions are compared one by one, because {error}.")
                 complete(None)
         except NothingToCompareError:
-            for origin in incomplete:
-                mistake.drop_events(origin, ())
+            for original in incomplete:
+                mistake.drop_events(original, ())
 
 
-def _series_obstacle(incomplete: Mapping[Origin, Collection[TableName]]) -> str:
+def _series_obstacle(incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> str:
     """Return why the transactions' own events rule a `Series` out, or ''."""
-    for origin, tables in incomplete.items():
-        if origin.transaction.refusal is not None:
-            return str(origin.transaction.refusal)
+    for original, tables in incomplete.items():
+        if original.transaction.refusal is not None:
+            return str(original.transaction.refusal)
         if tables:
-            return f"the binlog lacks old values or the old definition of {min(tables)} for {origin.name}"
+            return f"the binlog lacks old values or the old definition of {min(tables)} for {original.name}"
     return ""
 
 
-def _check_count(incomplete: Collection[Origin], obstacle: str) -> None:
+def _check_count(incomplete: Collection[OriginalTransaction], obstacle: str) -> None:
     if obstacle and len(incomplete) > MAX_COMPARED:
         raise CannotUndoError(
             f"the spare server has to compare {len(incomplete):,} transactions one by one, because {obstacle}. One "
@@ -120,10 +120,10 @@ def _check_count(incomplete: Collection[Origin], obstacle: str) -> None:
         )
 
 
-def _check_transactions(source: DbaSession, incomplete: Mapping[Origin, Collection[TableName]]) -> None:
+def _check_transactions(source: DbaSession, incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> None:
     """Refuse before the restore what would be refused after it."""
-    for origin in incomplete:
-        transaction = origin.transaction
+    for original in incomplete:
+        transaction = original.transaction
         if transaction.refusal is not None and not spare_helps(transaction):
             raise transaction.refusal
         if transaction.is_prepared:  # its rows change only with a later transaction
@@ -132,21 +132,25 @@ def _check_transactions(source: DbaSession, incomplete: Mapping[Origin, Collecti
     check_own_writes(source, incomplete)
 
 
-def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Origin]) -> None:
+def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[OriginalTransaction]) -> None:
     """Refuse before the restore if a table that the transactions name can no longer take their rows."""
-    named = {name: origin for origin in reversed([*incomplete]) for name in origin.transaction.tables}
+    named = {name: original for original in reversed([*incomplete]) for name in original.transaction.tables}
     present = {name: table for name in named if (table := read_table(source, name))}
     for name, table in present.items():
         check_kind(named[name], name, table)
-    if any(origin.transaction.removal for origin in incomplete):  # only its old definition tells what may follow that
+    if any(
+        original.transaction.removal for original in incomplete
+    ):  # only its old definition tells what may follow that
         return
     with closing(Mistake()) as sketch:
-        for origin in incomplete:
-            parts = {name: Part(origin, name, 1, 1) for name in origin.transaction.tables if name in present}
-            sketch.origins.append(replace(origin, parts=parts))
-        since = LogSince(sketch, log, str)
+        for original in incomplete:
+            parts = {
+                name: TransactionPart(original, name, 1, 1) for name in original.transaction.tables if name in present
+            }
+            sketch.originals.append(replace(original, parts=parts))
+        since = LaterLog(sketch, log, str)
         since.catch_up(source)
-        since.hand_over()
+        since.take_migrations()
         since.check()
 
 
@@ -176,23 +180,23 @@ def _find_differences(
     request: UndoRequest,
     spare: DbaSession,
     mistake: Mistake,
-    incomplete: Mapping[Origin, Collection[TableName]],
+    incomplete: Mapping[OriginalTransaction, Collection[TableName]],
     directory: Path,
     series_log: ClusterLog | None,
     patterns: list[str],
 ) -> SpareRecord:
     archive = str(context.archive_name)
-    events = [f"{origin.event.hex()} {name}" for origin, names in incomplete.items() for name in ("", *names)]
+    events = [f"{original.event.hex()} {name}" for original, names in incomplete.items() for name in ("", *names)]
     record = SpareRecord.read(spare)
     if record and record.series is not None:
-        digests = {event_digest(origin.event) for origin in incomplete}
+        digests = {event_digest(original.event) for original in incomplete}
         has_all = digests <= record.series.members.keys() and not _series_obstacle(incomplete)
     else:
         has_all = record is not None and {*events} <= {*record.events}
     if record and record.archive == archive and has_all and [*record.patterns] in ([], patterns):
         context.observer.note(f"{spare.address} has the rows from an earlier run, so nothing is restored.")
         return record
-    rehearsal = Rehearsal(context, spare, incomplete, mistake.matches, request.listen, directory, series_log)
+    rehearsal = SpareRestore(context, spare, incomplete, mistake.matches, request.listen, directory, series_log)
     notes = rehearsal.run()
     record = SpareRecord(archive, events, patterns, rehearsal.file, rehearsal.differences, rehearsal.lost, notes)
     if rehearsal.series is not None:
@@ -202,13 +206,17 @@ def _find_differences(
 
 
 def _read_record(
-    spare: DbaSession, record: SpareRecord, log: ClusterLog, mistake: Mistake, origins: Collection[Origin]
+    spare: DbaSession,
+    record: SpareRecord,
+    log: ClusterLog,
+    mistake: Mistake,
+    originals: Collection[OriginalTransaction],
 ) -> None:
     try:
         if record.series is None:
-            _read_differences(spare, record, mistake, origins)
+            _read_differences(spare, record, mistake, originals)
         else:
-            _trace_series(spare, record, log, mistake, origins)
+            _trace_series(spare, record, log, mistake, originals)
     except NotTraceableError:
         run_while_read_only(spare, FORGET_RECORD)
         raise
@@ -220,7 +228,11 @@ def _read_record(
 
 
 def _trace_series(
-    spare: DbaSession, record: SpareRecord, log: ClusterLog, mistake: Mistake, origins: Collection[Origin]
+    spare: DbaSession,
+    record: SpareRecord,
+    log: ClusterLog,
+    mistake: Mistake,
+    originals: Collection[OriginalTransaction],
 ) -> None:
     """Give each transaction the difference that its own comparison would have found."""
     series = record.series
@@ -231,21 +243,23 @@ def _trace_series(
                 tracer.load(logged.take(one.table, one.old_rows), logged.take(one.table, one.new_rows))
         series.read(log, {one.parent for one in series.references}, tracer.apply, spare.tick)
         tracer.finish()
-        for origin in origins:
+        for original in originals:
             spare.tick()
-            digest = event_digest(origin.event)
+            digest = event_digest(original.event)
             differences = [record.differences[at] for at in series.members[digest]]
-            mistake.drop_events(origin, {one.table for one in differences})
+            mistake.drop_events(original, {one.table for one in differences})
             for one in differences:
                 if rows := tracer.rows(digest, one.table):
                     for run in ordered_rows(one, *rows, spare.tick):
-                        mistake.add_difference(origin, run, one.columns)
+                        mistake.add_difference(original, run, one.columns)
 
 
-def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, origins: Collection[Origin]) -> None:
-    named = {origin.name: origin for origin in origins}
-    for origin in origins:
-        mistake.drop_events(origin, {one.table for one in record.differences if one.transaction == origin.name})
+def _read_differences(
+    spare: DbaSession, record: SpareRecord, mistake: Mistake, originals: Collection[OriginalTransaction]
+) -> None:
+    named = {original.name: original for original in originals}
+    for original in originals:
+        mistake.drop_events(original, {one.table for one in record.differences if one.transaction == original.name})
     with closing(LoggedRows(spare, record.file)) as rows:
         for one in record.differences:
             old = rows.take(one.table, one.old_rows)
@@ -257,11 +271,13 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
         one for one in record.lost if one.transaction in named and mistake.matches(one.name, named[one.transaction])
     )
     mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
-    found = {(lost.origin, str(lost.name).lower()) for lost in mistake.lost}
-    for origin in (origin for origin in origins if origin.transaction.removal):
-        for name in origin.transaction.tables:  # named with IF EXISTS, or created outside the binlog
-            if None not in name and (origin, str(name).lower()) not in found:
-                spare.observer.note(f"Warning: the restore has no {name} before {origin.name}, so it does not return.")
+    found = {(lost.original, str(lost.name).lower()) for lost in mistake.lost}
+    for original in (original for original in originals if original.transaction.removal):
+        for name in original.transaction.tables:  # named with IF EXISTS, or created outside the binlog
+            if None not in name and (original, str(name).lower()) not in found:
+                spare.observer.note(
+                    f"Warning: the restore has no {name} before {original.name}, so it does not return."
+                )
 
 
 @contextmanager

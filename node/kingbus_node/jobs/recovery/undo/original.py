@@ -31,7 +31,7 @@ class StatementShape(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Origin:
+class OriginalTransaction:
     """A named transaction, and its place in the cluster's binlogs."""
 
     transaction: Transaction
@@ -43,12 +43,12 @@ class Origin:
     end: FilePosition | None = None
     xid: bytes = b""  # as XA statements spell it
     ends_xa: bool = False  # it is the XA COMMIT or XA ROLLBACK of another one
-    parts: dict[TableName, Part] = field(default_factory=dict)
+    parts: dict[TableName, TransactionPart] = field(default_factory=dict)
     records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
     differences: int = 0  # how many of those, from the first, are from a spare server
     other_tables: tuple[TableName, ...] = ()  # that it has changed, and that are not selected
     statements: tuple[StatementShape, ...] = ()  # each shape once
-    is_complete: bool = False  # a spare server has given all that its events lack
+    is_completed_by_spare: bool = False  # a spare server has given all that its events lack
 
     @property
     def name(self) -> str:
@@ -57,32 +57,36 @@ class Origin:
 
 
 @dataclass(slots=True, eq=False)
-class Part:
+class TransactionPart:
     """The changes of one transaction to one table. The first `left` of them have yet to be undone."""
 
-    origin: Origin
+    original: OriginalTransaction
     table: TableName
     rows: int = 0
-    left: int = 0
+    rows_left: int = 0
     columns: Sequence[TableColumn] | None = None  # as the table had them then, if a spare server has shown that
     sources: tuple[int | None, ...] = ()  # after a migration, the old position of each present column that has one
-    is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
+    has_other_numbering: bool = False  # an earlier run has numbered the changes in the other way
     scope: int = WHOLE  # what this run undoes of it; see `records`
-    left_in: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
+    rows_left_by_scope: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
     statements: list[tuple[int, StatementShape]] = field(default_factory=list)  # each with the row before which it ends
     selected: Mapping[StatementShape, frozenset[ChangeKind]] | None = None  # None if all its changes are
     shape: StatementShape | None = None  # if this stands only for the changes by such statements
-    shares: Sequence[Part] = ()  # one for each shape, if it has several. They hold the progress that differs by shape
+    shares: Sequence[
+        TransactionPart
+    ] = ()  # one for each shape, if it has several. They hold the progress that differs by shape
 
     @property
     def is_partly_undone(self) -> bool:
         """Whether an earlier run has undone only some of its types, columns or statements."""
-        return bool(self.left_in) or any(share.left_in or share.left < share.rows for share in self.shares)
+        return bool(self.rows_left_by_scope) or any(
+            share.rows_left_by_scope or share.rows_left < share.rows for share in self.shares
+        )
 
     @property
     def may_split_updates(self) -> bool:
         """Whether a delete and an insert may be one update, in which a spare server has found no common key."""
-        transaction = self.origin.transaction
+        transaction = self.original.transaction
         has_both = all(transaction.counts[self.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
         only_replaces = transaction.kinds == {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
         return self.columns is not None and has_both and not only_replaces
@@ -96,15 +100,15 @@ class Part:
         is_of_difference, left = divmod(number, _OF_DIFFERENCE)
         if is_of_difference == (self.columns is not None) or (is_of_difference and not left):
             if scope == WHOLE:
-                self.left = min(self.left, left)
+                self.rows_left = min(self.rows_left, left)
             else:
-                self.left_in[scope] = min(self.left_in.get(scope, left), left)
+                self.rows_left_by_scope[scope] = min(self.rows_left_by_scope.get(scope, left), left)
         else:
-            self.is_begun_otherwise = True
+            self.has_other_numbering = True
 
     @property
     def digest(self) -> str:
-        return part_digest(f"{self.origin.name} {self.shape}" if self.shape else self.origin.name, self.table)
+        return part_digest(f"{self.original.name} {self.shape}" if self.shape else self.original.name, self.table)
 
 
 def part_digest(transaction: str, table: TableName) -> str:

@@ -77,7 +77,7 @@ class _Track:
     was_gone: bool = False  # that chain has found no row to delete
 
 
-class Survey:
+class RowCheck:
     """One pass over batches, newest first, during which the undo changes no row. Methods raise ServerError."""
 
     def __init__(
@@ -109,7 +109,7 @@ class Survey:
         self._assignments: dict[int, Assignment] = {}
 
     def add(self, groups: Iterable[Group], *, trace_all: bool = False) -> dict[int, Assignment]:
-        """Survey a batch. Return how to undo each traced update; the others get their group's changed columns."""
+        """RowCheck a batch. Return how to undo each traced update; the others get their group's changed columns."""
         self._store_tracks()
         self._moves = defaultdict(lambda: defaultdict(list))
         self._assignments = {}
@@ -326,7 +326,7 @@ def _compared(table: UndoTable, changed: frozenset[int]) -> frozenset[int]:
     """Return the columns of an update in which a later value can be a conflict. A later time of ON UPDATE
     CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
     """
-    return changed - table.stamped if table.is_narrowed else changed - table.stamped or changed
+    return changed - table.auto_updated if table.is_narrowed else changed - table.auto_updated or changed
 
 
 def _clash(table: UndoTable, chain: int, step: int, positions: Collection[int]) -> Conflict:

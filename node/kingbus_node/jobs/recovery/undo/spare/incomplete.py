@@ -12,30 +12,30 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.cascades import Cascade
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction
 
 
 def find_incomplete(
     source: DbaSession, mistake: Mistake, *, with_cascades: bool, whole: bool
-) -> dict[Origin, Collection[TableName]]:
+) -> dict[OriginalTransaction, Collection[TableName]]:
     """Return those transactions, each with the tables that it names and whose rows its events do not have whole."""
     names = {*mistake.other_tables, *(part.table for part in mistake.parts)} if with_cascades else set()
     keys = read_foreign_keys(source, names, may_list=source.grants.has("PROCESS")) if names else []
     acting = [key for key in keys if key.on_delete or key.on_update]
     columns = cache(partial(_read_columns, source))
-    found: dict[Origin, Collection[TableName]] = {}
+    found: dict[OriginalTransaction, Collection[TableName]] = {}
     has_lost_keys = False  # with a table that a later one of the transactions drops
-    for origin in reversed(mistake.origins):
+    for original in reversed(mistake.originals):
         source.tick()
-        if with_cascades and origin.transaction.removal is not None:
-            has_lost_keys |= origin.transaction.removal.drops
-        if origin.transaction.refusal is not None or (whole and origin.parts):
-            found[origin] = [name for name in origin.transaction.tables if None not in name]
+        if with_cascades and original.transaction.removal is not None:
+            has_lost_keys |= original.transaction.removal.drops
+        if original.transaction.refusal is not None or (whole and original.parts):
+            found[original] = [name for name in original.transaction.tables if None not in name]
             continue
-        maps = (mapped for mapped in origin.transaction.maps if mapped.absent)
+        maps = (mapped for mapped in original.transaction.maps if mapped.absent)
         lacking = {one.map.name for one in maps if not source.dialect.is_mariadb or _lacks(one, columns(one.map.name))}
-        if lacking or has_lost_keys or (acting and _may_cascade(mistake, origin, acting, columns)):
-            found[origin] = lacking
+        if lacking or has_lost_keys or (acting and _may_cascade(mistake, original, acting, columns)):
+            found[original] = lacking
     return dict(reversed(found.items()))
 
 
@@ -50,11 +50,14 @@ def _lacks(mapped: MappedTable, columns: Sequence[TableColumn]) -> bool:
 
 
 def _may_cascade(
-    mistake: Mistake, origin: Origin, keys: Sequence[ForeignKey], columns: Callable[[TableName], Sequence[TableColumn]]
+    mistake: Mistake,
+    original: OriginalTransaction,
+    keys: Sequence[ForeignKey],
+    columns: Callable[[TableName], Sequence[TableColumn]],
 ) -> bool:
-    if any(any(_keys_to(name, keys)) for name in origin.other_tables):  # --table may name only the child
+    if any(any(_keys_to(name, keys)) for name in original.other_tables):  # --table may name only the child
         return True
-    for run in mistake.runs(origin):
+    for run in mistake.runs(original):
         for key in _keys_to(run.table.map.name, keys) if run.hides_cascades else ():
             names = [column.name.lower() for column in columns(key.parent)]
             is_known = len(names) == len(run.table.map.columns) and set(key.referenced) <= set(names)

@@ -26,14 +26,14 @@ _TICK: Final = 0.2  # seconds
 
 
 def end_comparison(spare: DbaSession) -> None:
-    """End the connections of a `Workbench`, whose statements outlive a command that is killed."""
+    """End the connections of a `ComparisonSessions`, whose statements outlive a command that is killed."""
     for lock in _LOCKS:
         with suppress(ServerError):
             if holder := spare.value(f"SELECT IS_USED_LOCK('{lock}')"):
                 spare.run(f"KILL {holder}")
 
 
-class Workbench:
+class ComparisonSessions:
     """Further sessions on the spare, which the user can interrupt. Methods raise ServerError and OperationError.
 
     Open it while the server has the settings of a replay, and call `close` once.

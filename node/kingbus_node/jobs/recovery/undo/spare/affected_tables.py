@@ -17,7 +17,7 @@ from kingbus_node.jobs.recovery.restore.tables.clauses import SqlText
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.server import list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import Change
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.definers import trigger_definer
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
@@ -29,20 +29,22 @@ _PROGRAMS: Final = (
 )
 
 
-class Reach:
+class AffectedTableFinder:
     """Watches a survey of the log. `incomplete` is the result of `find_incomplete`."""
 
     def __init__(
         self,
-        incomplete: Mapping[Origin, Collection[TableName]],
+        incomplete: Mapping[OriginalTransaction, Collection[TableName]],
         wants: Callable[[TableName], bool],
         fold: Callable[[TableName], TableName],
     ) -> None:
         self.schema = Dependencies(fold)
-        self.depends_on_order: set[Origin] = set()  # a server that reads the rows in another order changes others
+        self.depends_on_order: set[OriginalTransaction] = (
+            set()
+        )  # a server that reads the rows in another order changes others
         self.definers: set[Account] = set()  # of triggers
-        self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
-        self._origins = {origin.event: origin for origin in incomplete}
+        self._tables = {original: set(map(fold, names)) for original, names in incomplete.items()}
+        self._originals = {original.event: original for original in incomplete}
         self._wants = wants
         self._fold = fold
         # What any transaction has done from the first incomplete one on:
@@ -50,9 +52,9 @@ class Reach:
         self._changed_rows: set[tuple[TableName, ChangeKind]] = set()
         self._changed_by_statement: dict[TableName, str] = {}  # with the first such transaction
 
-    def tables(self, origin: Origin) -> list[TableName]:
+    def tables(self, original: OriginalTransaction) -> list[TableName]:
         """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
-        left = set(filter(self._wants, self._tables[origin]))
+        left = set(filter(self._wants, self._tables[original]))
         ordered = list[TableName]()
         while left:
             parents = {name for name in left if any(name != child in left for child, _ in self.schema.keys_to(name))}
@@ -93,19 +95,19 @@ class Reach:
         """Raises CannotUndoError."""
         if isinstance(change, Statement):
             self.note_definer(change)
-        origin = self._origins.get(transaction.event)
-        self._has_begun |= origin is not None
+        original = self._originals.get(transaction.event)
+        self._has_begun |= original is not None
         if self._has_begun and isinstance(change, Statement):
             for name in self.schema.affected_by(change):
                 self._changed_by_statement.setdefault(name, transaction.gtid)
         elif self._has_begun and not isinstance(change, Statement):
             self._changed_rows.add(change)
-        if origin is None:
+        if original is None:
             return
         schema = self.schema
-        tables = self._tables[origin]
+        tables = self._tables[original]
         if isinstance(change, Statement):
-            self._check_repeatable(origin, change)
+            self._check_repeatable(original, change)
             found = schema.affected_by(change)
             if any(None in name for name in found):
                 found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
@@ -121,15 +123,15 @@ class Reach:
                 tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))
         return tables
 
-    def _check_repeatable(self, origin: Origin, statement: Statement) -> None:
+    def _check_repeatable(self, original: OriginalTransaction, statement: Statement) -> None:
         if statement.truncated:  # it would seem to have every word
             return
         sql = SqlText(statement.text, statement)
         if function := next((name for name in _UNREPEATABLE if sql.mentions(name, "(")), None):
             reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
-            raise origin.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+            raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
         if sql.mentions("LIMIT") or sql.mentions("RAND", "("):
-            self.depends_on_order.add(origin)
+            self.depends_on_order.add(original)
 
 
 def read_definitions(server: DbaSession) -> Iterator[Statement]:

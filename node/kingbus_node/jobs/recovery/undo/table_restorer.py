@@ -28,7 +28,7 @@ from kingbus_node.jobs.recovery.undo.lost_tables import LostTable, counter_of
 from kingbus_node.jobs.recovery.undo.mistake import Mistake
 
 
-class Returning:
+class TableRestorer:
     """The DDL that is left of an undo. Methods raise OperationError and ServerError."""
 
     def __init__(self, session: DbaSession, mistake: Mistake, pending: list[LostTable], choice: Choice) -> None:
@@ -60,14 +60,14 @@ class Returning:
         """Return whether a dropped table has to be created."""
         name = lost.name
         was = lost.definition
-        refuse = lost.origin.transaction.cannot_undo
+        refuse = lost.original.transaction.cannot_undo
         if was.kind != "BASE TABLE":
             raise refuse(Obstacle.TABLE_TYPE, f"dropped {name}, whose type was {was.kind}")
         if was.engine != "InnoDB":
             raise refuse(Obstacle.NON_TRANSACTIONAL, f"dropped {name}, which was {was.engine}, not InnoDB")
-        changers = [part.origin for part in self._mistake.parts if part.table == name]
-        changers += [other.origin for other in self._mistake.lost if other.name == name]
-        if later := next((one for one in changers if one.start.order > lost.origin.start.order), None):
+        changers = [part.original for part in self._mistake.parts if part.table == name]
+        changers += [other.original for other in self._mistake.lost if other.name == name]
+        if later := next((one for one in changers if one.start.order > lost.original.start.order), None):
             reason = f"dropped {name}, and {later.name} changed another table of that name. Undo them separately"
             raise refuse(Obstacle.TABLE_CHANGED, reason)
         if (present := read_table(self._session, name)) is not None:
@@ -202,10 +202,10 @@ def _redirect(mistake: Mistake, staged: Mapping[TableName, TableName]) -> None:
     mistake.maps = {moved(mapped): number for mapped, number in mistake.maps.items()}
     for part in mistake.parts:
         part.table = staged.get(part.table, part.table)
-    for origin in mistake.origins:
-        transaction = origin.transaction
-        counts = origin.transaction.counts.items()
-        origin.parts = {part.table: part for part in origin.parts.values()}
+    for original in mistake.originals:
+        transaction = original.transaction
+        counts = original.transaction.counts.items()
+        original.parts = {part.table: part for part in original.parts.values()}
         transaction.maps = dict.fromkeys(map(moved, transaction.maps))
         transaction.counts = Counter({(staged.get(name, name), kind): rows for (name, kind), rows in counts})
 
