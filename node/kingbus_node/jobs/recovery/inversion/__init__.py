@@ -6,7 +6,7 @@ transactions, match their events with the tables' definitions, and compare the s
 then applies the inverted events through BINLOG statements. The events are not enough for DDL, for changes in statement
 format, or for cascades of foreign keys that are not logged. This package detects those cases.
 
-`transactions` reads events, and refuses those that are not enough, with `maintenance`
+`transactions` reads events, and refuses those that are not enough, with `maintenance` and `removals`
 `tables`       matches a table's definition with its events
 `cascades`     finds what foreign keys may have changed outside the binlog
 `forms`        the text by which a value in an event and a value in a table are compared

@@ -43,10 +43,11 @@ def check_statement_size(session: DbaSession, size: int) -> None:
     """Raise CannotUndoError unless the server accepts a statement of `size` bytes."""
     needed = size + _PACKET_OVERHEAD
     if needed > int(session.value("SELECT @@SESSION.max_allowed_packet")):
+        rounded_up = (needed + 1023) // 1024 * 1024  # the server rounds the setting down to a multiple of 1024
         raise CannotUndoError(
-            f"a row is too large for the max_allowed_packet of {session.address}. Set that to at least "
-            f"{-(-needed // 1024) * 1024}",
+            f"a row is too large for the max_allowed_packet of {session.address}",
             Obstacle.SETTINGS,
+            advice=f"Set that to at least {rounded_up}",
         )
 
 

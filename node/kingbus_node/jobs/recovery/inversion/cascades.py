@@ -22,9 +22,12 @@ class Cascade(NamedTuple):
 
     def acts_on(self, change: RowChange) -> bool:
         """Return whether the foreign key may have changed rows."""
-        if change.before is None or not (self.on_delete if change.after is None else self.on_update):
+        if change.before is None:  # an insert
             return False
-        if not self.positions or change.table.absent.intersection(self.positions):
+        is_passed_on = self.on_delete if change.after is None else self.on_update
+        if not is_passed_on:
+            return False
+        if not self.positions or change.table.absent.intersection(self.positions):  # the key's value is unknown
             return True
         before = self._key(change.table, change.before)
         if None in before:  # no row refers to such a key

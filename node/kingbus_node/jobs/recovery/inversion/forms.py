@@ -47,6 +47,7 @@ class Field(NamedTuple):
 
     @property
     def is_string(self) -> bool:
+        """Whether its values are compared as bytes, like those of CHAR, BLOB and the spatial types."""
         return self.column.type not in _NO_STRINGS
 
     @property
@@ -64,7 +65,8 @@ class Field(NamedTuple):
         elif kind in _FLOATS:  # a point has the bits, whereas text may lack digits, or the sign of a zero
             form = f"HEX(SUBSTRING(POINT({name}, 0), 10, 8))"
         elif kind is _T.JSON:  # the size tells apart values that print alike, such as a date and a string
-            form = f"CONCAT({f'JSON_STORAGE_SIZE({name})' if self.json.has_size else 0}, '#', SHA2({data}, 256))"
+            size = f"JSON_STORAGE_SIZE({name})" if self.json.has_size else "0"
+            form = f"CONCAT({size}, '#', SHA2({data}, 256))"
         elif self.is_searched:
             form = f"HEX({data})"
         else:
@@ -91,18 +93,22 @@ class Field(NamedTuple):
     def forms(self, values: Sequence[bytes | None]) -> list[str]:
         """Return the `form` of each value, several times as fast for the common types."""
         kind = self.column.type
-        signed = not self.column.unsigned
-        number = int.from_bytes
         if kind in INTEGERS:
-            if (code := _PACKED.get(self.column.size)) and None not in values:
-                layout = f"<{len(values)}{code if signed else code.upper()}"
-                return list(map(repr, struct.unpack(layout, b"".join(filter(None, values)))))
-            return [NULL if data is None else str(number(data, "little", signed=signed)) for data in values]
+            return self._integer_forms(values)
         if self.is_string and not self.padded_to and kind not in _COMPRESSED:
             return [data.hex().upper() if data and len(data) <= _SHORT else self.form(data) for data in values]
         form = decoder_of(self.column) if kind in _NUMBERS or kind in _TIMES else self.form
         known = {data: NULL if data is None else str(form(data)) for data in set(values)}
         return [known[data] for data in values]
+
+    def _integer_forms(self, values: Sequence[bytes | None]) -> list[str]:
+        """Return the forms of integers. Without NULLs, and in a size that `struct` knows, one call decodes them all."""
+        signed = not self.column.unsigned
+        if (code := _PACKED.get(self.column.size)) and None not in values:
+            layout = f"<{len(values)}{code if signed else code.upper()}"
+            return list(map(repr, struct.unpack(layout, b"".join(filter(None, values)))))
+        number = int.from_bytes
+        return [NULL if data is None else str(number(data, "little", signed=signed)) for data in values]
 
     def string(self, data: bytes) -> bytes:
         """Return the bytes that a string in a row image stands for."""

@@ -56,6 +56,10 @@ class RowLookup:
         return quote_table(self.table) + (f" FORCE INDEX ({quote_name(self.index)})" if self.index else "")
 
     def _conditions(self, keys: Collection[Forms]) -> Iterator[str]:
+        """Yield WHERE conditions that together find all `keys`, each small enough for one query.
+
+        A single integer column gets ranges and IN lists, and a single string column IN lists. Any other key gets OR.
+        """
         if self.is_scan:
             yield from self._scan_conditions(keys)
             return
@@ -79,6 +83,7 @@ class RowLookup:
         return " AND ".join(f"{quote_name(field.name)} = {field.literal(form)}" for field, form in pairs)
 
     def _scan_conditions(self, keys: Collection[Forms]) -> Iterator[str]:
+        """Yield the conditions for a table without a key, which compare a digest of each whole row."""
         line = _line(self.key)
         digests = sorted({sha256(",".join(key).encode()).hexdigest() for key in keys})
         for first in range(0, len(digests), _DIGESTS):
@@ -116,16 +121,18 @@ def _consecutive(numbers: Sequence[int]) -> tuple[list[tuple[int, int]], list[in
 
 
 def _line(fields: Sequence[Field]) -> str:
+    """Return the SQL for one text with the forms of some columns, separated by commas."""
     return f"CONCAT_WS(',', {', '.join(field.expression for field in fields)})"
 
 
 def _fetch(session: DbaSession, select: str) -> list[Forms]:
-    """Run a query for lines that have the same number of forms."""
+    """Run a query whose rows are each one line with the same number of forms, and split those lines."""
     result = session.connection.query_raw(select.encode())
     rows: list[Forms] = []
     while result.next_row():  # splits the lines that have arrived, while the server finds more
         lines = [result.read_value() or b"", *result.read_short_rows()]
         forms = b",".join(lines).decode().split(",")
-        rows += zip(*[iter(forms)] * (lines[0].count(b",") + 1), strict=True)
+        width = lines[0].count(b",") + 1
+        rows += zip(*[iter(forms)] * width, strict=True)  # cuts the forms into tuples of that width
     session.tick()
     return rows

@@ -41,6 +41,7 @@ def changes_no_data(statement: Statement) -> bool:
 
 
 def _is_maintenance(tokens: Tokens) -> bool:
+    """Return whether a statement is one of the known kinds that change no data. Raises NotUnderstoodError."""
     kind = read_kind(tokens)
     match kind.verb:
         case "FLUSH":

@@ -9,9 +9,12 @@ from __future__ import annotations
 from enum import StrEnum, auto
 
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.util.problems import AnyCause, Text
 
 
 class Obstacle(StrEnum):
+    """The kinds of refusal. Their values appear in JSON."""
+
     # In the binlog
     NOT_IN_BINLOG = auto()
     NOT_LAST = auto()  # other transactions have followed them
@@ -47,8 +50,8 @@ class Obstacle(StrEnum):
 class CannotUndoError(OperationError):
     """The rows must come from a copy instead. The tables are unchanged, unless the obstacle is DIFFERS."""
 
-    def __init__(self, message: str, obstacle: Obstacle) -> None:
-        super().__init__(message)
+    def __init__(self, summary: Text, obstacle: Obstacle, *, cause: AnyCause = "", advice: Text = "") -> None:
+        super().__init__(summary, cause=cause, advice=advice)
         self.obstacle = obstacle
 
     @property

@@ -21,7 +21,7 @@ class Removal(NamedTuple):
 
 
 def read_removal(statement: Statement) -> Removal | None:
-    """Return None for any other statement."""
+    """Return what a TRUNCATE or a DROP removes, or None for any other statement."""
     with suppress(NotUnderstoodError, RecursionError):
         parser = ChangeParser(statement.text, statement)
         parser.changes()
@@ -37,6 +37,7 @@ def read_removal(statement: Statement) -> Removal | None:
 
 
 def _of_partitions(statement: Statement, tables: tuple[TableName, ...]) -> Removal | None:
+    """Return what an ALTER TABLE removes with TRUNCATE PARTITION or DROP PARTITION, or None if it has neither."""
     tokens = tokens_of(statement.text, statement)
     verb = tokens.find("TRUNCATE", "DROP")  # with PARTITION, either is the statement's only change
     if not tokens.skip("PARTITION"):

@@ -63,26 +63,48 @@ class MatchedTable:
         name = mapped.map.name
         definition = _checked_definition(server, name, transaction)
         columns = definition.columns
-        indexes = definition.unique_indexes
         # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
         optional = [column for column in columns if column.formula and (server.dialect.is_mariadb or computes_columns)]
-        for described, user in maps.items():
-            _check_columns(described, columns, optional, sum(index.is_hash for index in indexes), user)
-        searched = {*searched, *(column for index in indexes if index.is_usable for column in index.columns)}
-        json = read_json_format(server) if any(column.type == "json" for column in columns) else JsonFormat()
-        json = json._replace(has_size=json.has_size and compares_json_sizes)
-        fields = {
-            column.name.lower(): _field(position, column, mapped, json, is_searched=column.name.lower() in searched)
-            for position, column in enumerate(columns)
-            if not column.is_virtual and not any(position in described.absent for described in maps)
-        }
-        index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
-        key = [] if index is None else [fields[column] for column in index.columns]
+        hidden = sum(index.is_hash for index in definition.unique_indexes)
+        for described, first_transaction in maps.items():
+            _check_columns(described, columns, optional, hidden, first_transaction)
+        json = _json_format(server, columns, compares_sizes=compares_json_sizes)
+        fields = _fields(definition, list(maps), searched, json)
+        index, key = _find_key(definition, fields)
         uses_time_zone = any(column in optional and not column.is_virtual for column in local_times(columns))
-        return cls(name, definition, list(fields.values()), index.name if index else "", key, uses_time_zone)
+        return cls(name, definition, list(fields.values()), index, key, uses_time_zone)
+
+
+def _json_format(server: Queries, columns: Sequence[TableColumn], *, compares_sizes: bool) -> JsonFormat:
+    """Return how to compare JSON values. The server is asked only if the table has such a column."""
+    json = read_json_format(server) if any(column.type == "json" for column in columns) else JsonFormat()
+    return json._replace(has_size=json.has_size and compares_sizes)
+
+
+def _fields(
+    table: TableDefinition, maps: Sequence[MappedTable], searched: Collection[str], json: JsonFormat
+) -> dict[str, Field]:
+    """Return the columns that are stored, and that the events with all these `maps` have, by name in lower case."""
+    in_unique_keys = (column for index in table.unique_indexes if index.is_usable for column in index.columns)
+    searched = {*searched, *in_unique_keys}
+    fields = {}
+    for position, column in enumerate(table.columns):
+        if not column.is_virtual and not any(position in mapped.absent for mapped in maps):
+            name = column.name.lower()
+            fields[name] = _field(position, column, maps[0], json, is_searched=name in searched)
+    return fields
+
+
+def _find_key(table: TableDefinition, fields: Mapping[str, Field]) -> tuple[str, list[Field]]:
+    """Return the name and the columns of the first unique key that can find a logged row; '' and none without one."""
+    for index in table.unique_indexes:
+        if index.finds_rows and fields.keys() >= set(index.columns):
+            return index.name, [fields[column] for column in index.columns]
+    return "", []
 
 
 def _checked_definition(server: Queries, name: TableName, transaction: Transaction) -> TableDefinition:
+    """Return the definition of a table that a transaction has changed. Refuse unless it is an InnoDB base table."""
     table = read_table(server, name)
     if table is None:
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
@@ -120,11 +142,16 @@ def _check_columns(
 
 
 def _is_same(logged: Column, column: TableColumn) -> bool:
+    """Return whether a logged column has the type of a present one, and its name if that was logged.
+
+    All string types count as one type, because a table map does not tell them all apart.
+    """
     kind = column.type if column.type in _LOGGED_AS.values() else None
     return _LOGGED_AS.get(logged.type) == kind and logged.name in (None, column.name)
 
 
 def _field(position: int, column: TableColumn, mapped: MappedTable, json: JsonFormat, *, is_searched: bool) -> Field:
+    """Combine what the table map and the table's definition know about a column."""
     logged = replace(mapped.map.columns[position], unsigned=column.unsigned, members=())
     padded_to = logged.width if column.charset == "binary" else 0
     return Field(position, column.name, logged, column.charset, padded_to, is_searched, json)

@@ -31,6 +31,7 @@ from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
 from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.removals import Removal, read_removal
+from kingbus_node.util.problems import Text
 
 _E = EventType
 BETWEEN_TRANSACTIONS: Final = frozenset(
@@ -72,9 +73,9 @@ class Transaction:
         parts = [*self.statements, *describe_counts(self.counts)]
         return "; ".join(parts) or ("unknown changes" if self.refusal else "no changes")
 
-    def cannot_undo(self, obstacle: Obstacle, reason: str) -> CannotUndoError:
+    def cannot_undo(self, obstacle: Obstacle, reason: str, *, advice: Text = "") -> CannotUndoError:
         """Return a refusal that names this transaction. `reason` continues a sentence about it."""
-        return CannotUndoError(f"{self.gtid or 'a transaction without a GTID'} {reason}", obstacle)
+        return CannotUndoError(f"{self.gtid or 'a transaction without a GTID'} {reason}", obstacle, advice=advice)
 
 
 def describe_counts(counts: Mapping[tuple[TableName, ChangeKind], int]) -> list[str]:
@@ -92,6 +93,13 @@ def single_events(chunks: Iterable[bytes | EventBlock]) -> Iterator[bytes | Larg
             yield item
         else:
             yield from (item.data[start:end] for start, end in item.spans())
+
+
+def head_and_size(event: bytes | LargeEvent) -> tuple[bytes, int]:
+    """Return the bytes of an event that are in memory, which include its header, and its whole size."""
+    if isinstance(event, LargeEvent):
+        return event.head, event.size
+    return event, len(event)
 
 
 class TransactionReader(ABC):
@@ -131,13 +139,15 @@ class TransactionReader(ABC):
         return self._open is not None
 
     def add(self, item: bytes | LargeEvent) -> None:
+        """Take in the next event, with its checksum. A GTID event begins a transaction."""
         event = self._whole(item, CHECKSUM_LENGTH if self._checksum else 0)
         if not event:
             return
         code = event[4]
         if code == _E.FORMAT_DESCRIPTION:
             description = FormatDescription.parse(event)
-            self._format, self._flavor = event, description.flavor
+            self._format = event
+            self._flavor = description.flavor
             self._checksum = description.checksum is ChecksumAlgorithm.CRC32
         elif code in BETWEEN_TRANSACTIONS:
             return
@@ -154,7 +164,11 @@ class TransactionReader(ABC):
                 self._add_content(joined)
 
     def _whole(self, item: bytes | LargeEvent, trailer: int) -> bytes:
-        """Return an event's bytes. One that is too large for that is dealt with here, and gives none."""
+        """Return an event's bytes, or none if it is too large for memory. `trailer` is the size of its checksum.
+
+        A large compressed transaction is read here, event by event. Any other large event refuses its transaction,
+        unless it is a comment or has the rows of an unwanted table.
+        """
         if not isinstance(item, LargeEvent):
             return item
         if item.size <= self._max_event or self._open is None:
@@ -168,11 +182,13 @@ class TransactionReader(ABC):
         return b""
 
     def _add_payload(self, payload: Reader) -> None:
+        """Take in the events of a compressed transaction, which have no checksums."""
         for item in single_events(unpack_payload(payload)):
             if event := self._whole(item, 0):
                 self._add_content(event)
 
     def expect_end(self) -> None:
+        """Raise BinlogError if the last transaction is incomplete."""
         if self._open is not None:
             raise BinlogError(f"expected the end of transaction {self._open.gtid}, found only a part of it")
 
@@ -183,6 +199,7 @@ class TransactionReader(ABC):
         return self._open
 
     def _add_content(self, event: bytes) -> None:
+        """Take in an event that follows a GTID event, without its checksum. It may end or refuse the transaction."""
         code = event[4]
         transaction = self._open
         if code == _E.INCIDENT:  # MariaDB gives it no GTID
@@ -205,6 +222,7 @@ class TransactionReader(ABC):
             self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an unsupported event: {type_name(code)}")
 
     def _add_statement(self, transaction: Transaction, statement: Statement) -> None:
+        """Take in an event with SQL text. COMMIT, ROLLBACK and any statement without BEGIN end the transaction."""
         # The server writes these statements itself, so their spelling is fixed.
         text = statement.data
         if text == b"BEGIN":
@@ -216,23 +234,31 @@ class TransactionReader(ABC):
             transaction.statements[b" ".join(text.split()[:2]).decode()] = None
             self._add_xa(transaction, text)
         elif text != b"COMMIT" and not text.startswith(b"SAVEPOINT "):
-            changes = changed_tables(statement)
-            named = [change.table for change in changes if change.table != ANY_TABLE]
-            transaction.tables |= dict.fromkeys(filter(self._wants, named))
-            transaction.kinds |= {kinds for table, kinds in changes if table == ANY_TABLE or self._wants(table)}
-            tables = ", ".join(map(str, named))
-            summary = _keywords(statement) + (f" on {tables}" if tables else "")
-            transaction.statements[summary] = None
-            if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
-                self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
-            elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):
-                transaction.has_ddl = True
-                transaction.removal = None if self._begun else read_removal(statement)
-                self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
+            self._add_client_statement(transaction, statement)
         if text in (b"COMMIT", b"ROLLBACK") or not self._begun:
             self._open = None
 
+    def _add_client_statement(self, transaction: Transaction, statement: Statement) -> None:
+        """Note the tables of a statement that was logged instead of row events, and refuse it if it may change data.
+
+        DDL is not refused if it is only maintenance, or names only unwanted tables.
+        """
+        changes = changed_tables(statement)
+        named = [change.table for change in changes if change.table != ANY_TABLE]
+        transaction.tables |= dict.fromkeys(filter(self._wants, named))
+        transaction.kinds |= {kinds for table, kinds in changes if table == ANY_TABLE or self._wants(table)}
+        tables = ", ".join(map(str, named))
+        summary = _keywords(statement) + (f" on {tables}" if tables else "")
+        transaction.statements[summary] = None
+        if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
+            self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
+        elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):
+            transaction.has_ddl = True
+            transaction.removal = None if self._begun else read_removal(statement)
+            self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
+
     def _add_rows(self, transaction: Transaction, event: bytes) -> None:
+        """Count and keep the rows of an event if their table is wanted. Refuse rows that cannot be read."""
         definition = self._definitions.get(event[TABLE_ID])
         if definition is None:
             raise BinlogError(f"expected a TABLE_MAP event before the rows of {transaction.gtid}, found none")
@@ -267,10 +293,13 @@ class TransactionReader(ABC):
 
     @staticmethod
     def _refuse(transaction: Transaction, obstacle: Obstacle, reason: str) -> None:
+        """Note why a transaction cannot be undone. The first reason stays, and reading goes on."""
         transaction.refusal = transaction.refusal or transaction.cannot_undo(obstacle, reason)
 
 
 def _keywords(statement: Statement) -> str:
     """Return a statement's verb, and the kind of its object. The rest may have a password."""
     verb, kind, *_ = statement_kind(statement.text, statement.sql_mode)
-    return f"{verb} {kind}" if kind in _NAMED_OBJECTS and verb != "RENAME" else verb or "a statement"
+    if kind in _NAMED_OBJECTS and verb != "RENAME":
+        return f"{verb} {kind}"
+    return verb or "a statement"
