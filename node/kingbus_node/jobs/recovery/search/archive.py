@@ -57,7 +57,10 @@ class _Cancel:
 
 
 class ArchivedBinlogs:
-    """The binlogs of an archive. Raises BucketError, ObjectError and RestoreError."""
+    """The binlogs of an archive. Raises BucketError, ObjectError and RestoreError.
+
+    :ivar starts_at_oldest: the last `read` has begun with the oldest binlog that the archive has
+    """
 
     def __init__(self, catalog: ArchiveCatalog) -> None:
         self._catalog = catalog
@@ -94,6 +97,7 @@ class ArchivedBinlogs:
                     yield part
 
     def _flavor(self) -> Flavor | None:
+        """Return whether the archive has MySQL's or MariaDB's binlogs, or None if its newest object does not tell."""
         state: LogState | None = LogState.from_json(self._newest.snapshot)
         if state is not None and state.flavor is None and (found := self._catalog.entries(self._newest.first)):
             state, _ = replay(*found)
@@ -154,16 +158,24 @@ def _parts_of(obj: ObjectMetadata, data: bytes, *, start: int, is_open: bool) ->
     flags = headers["flags"]
     begins = np.flatnonzero(is_data & (flags & Flag.FIRST != 0))
     begins = begins[begins >= start - obj.first]
-    first = 0 if is_open else int(begins[0]) if len(begins) else len(offsets)
+    if is_open:  # `first` is the first entry whose events are wanted
+        first = 0
+    elif len(begins):
+        first = int(begins[0])
+    else:
+        first = len(offsets)
+    # Plain DATA entries are read together. Only the others, and those that start a file, are decoded one by one.
     special = np.flatnonzero(~is_data | (flags & Flag.FILE_START != 0)).tolist()
     for low, high in pairwise(sorted({0, first, *special, len(offsets)})):
         entry, _ = decode(data, int(offsets[low]))
-        file = file if entry.meta.file is None else entry.meta.file.name
+        if entry.meta.file is not None:
+            file = entry.meta.file.name
         if entry.kind is Kind.CANCEL:
             yield _Cancel()
         elif entry.index >= start and (reason := describe_break(entry.meta)):
             yield Gap(reason)
-        low += entry.kind is not Kind.DATA
+        if entry.kind is not Kind.DATA:  # it has no events
+            low += 1
         if first <= low < high:
             chunks = _events(data, offsets[low:high], headers[low:high])
             yield _Events(file, int(headers["start_pos"][low]), chunks, not flags[high - 1] & Flag.LAST)

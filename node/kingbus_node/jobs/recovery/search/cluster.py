@@ -20,12 +20,16 @@ _MAX_FAILURES: Final = 3  # of consecutive files; more suggest that the node or 
 
 
 class ServedBinlogs:
-    """The binlogs that a node serves, also those that have left its disk. Raises AdminError and OperationError."""
+    """The binlogs that a node serves, also those that have left its disk. Raises AdminError and OperationError.
+
+    :ivar starts_at_oldest: the last `read` has begun with the oldest file, because it was asked for an earlier time or
+        for all
+    """
 
     def __init__(self, client: AdminClient) -> None:
         self._client = client
         self.starts_at_oldest = False
-        self._error = ""
+        self._error = ""  # why the download of the current file has failed
 
     def read(self, since: int | None) -> Iterator[Run | Gap]:
         """Yield the binlogs from `since` (Unix microseconds), or a little earlier, to the last committed event."""
@@ -34,9 +38,8 @@ class ServedBinlogs:
         if (first := next(files, None)) is None:
             return
         # Only the oldest file can be listed first although it begins after `since`.
-        self.starts_at_oldest = (found is None or found.file == first.name) and (
-            since is None or first.first_time is None or since < first.first_time * SECOND
-        )
+        begins_after_since = since is None or first.first_time is None or since < first.first_time * SECOND
+        self.starts_at_oldest = begins_after_since and (found is None or found.file == first.name)
         if found is not None:
             yield from self.read_from(FilePosition(found.file, found.position), since)
         else:
@@ -52,6 +55,9 @@ class ServedBinlogs:
             yield from self._read_files(chain([first], files), start.offset, since)
 
     def _read_files(self, files: Iterable[Binlog], position: int, since: int | None) -> Iterator[Run | Gap]:
+        """Yield a run for each file, the first from `position` on. Yield a gap for a recorded one, or a failed
+        download.
+        """
         failures = 0
         for file in files:
             if file.gap and not _is_before(file.gap_time, since):
@@ -77,6 +83,7 @@ class ServedBinlogs:
             return None
 
     def _download(self, name: str, position: int) -> Iterator[bytes]:
+        """Yield a file's events from `position` on, in chunks. If that fails, note why and raise IncompleteError."""
         try:
             with self._client.download_binlog(name, position) as read:
                 if read(len(BINLOG_MAGIC)) != BINLOG_MAGIC:
@@ -91,4 +98,5 @@ class ServedBinlogs:
 
 
 def _is_before(second: int | None, since: int | None) -> bool:
+    """Return whether a Unix second is known to end before `since`, which is in microseconds."""
     return since is not None and second is not None and second < since // SECOND

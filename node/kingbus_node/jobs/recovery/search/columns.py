@@ -26,7 +26,7 @@ class ColumnNames(Protocol):
 
 
 class ColumnFilter:
-    """Methods raise what `ColumnNames` does."""
+    """Finds the columns of --column in the tables of events. Methods raise what `ColumnNames` does."""
 
     def __init__(self, patterns: Sequence[ColumnPattern], source: ColumnNames) -> None:
         self._patterns = patterns
@@ -43,7 +43,10 @@ class ColumnFilter:
         """Return whether an update that was logged as a statement may have changed one of the columns. Its text does
         not tell, because of triggers and generated columns.
         """
-        return self._find(table, self._source.present(table, place) if all(table) else None) != frozenset()
+        is_single_table = all(table)  # a name can also stand for a whole database, or for any table
+        names = self._source.present(table, place) if is_single_table else None
+        positions = self._find(table, names)
+        return positions is None or bool(positions)
 
     def check_names(self) -> None:
         """After a search, raise OperationError for a name that none of the updated tables has."""
@@ -52,6 +55,7 @@ class ColumnFilter:
             raise OperationError(f"no table that was updated in that range has the column {names}. Check the name")
 
     def _match(self, table: TableName, names: tuple[str, ...] | None) -> frozenset[int] | None:
+        """Return the positions of the matching `names`, or None if those are unknown. Note the patterns that match."""
         patterns = [pattern for pattern in self._patterns if pattern.table.may_match(table)]
         self._tried.update(patterns)
         if names is None:

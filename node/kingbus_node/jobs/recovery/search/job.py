@@ -16,6 +16,8 @@ from kingbus_node.util.addresses import Address
 
 @dataclass(frozen=True, slots=True)
 class SearchRequest:
+    """The options of ``kingbus binlogs search``."""
+
     criteria: Criteria
     from_archive: bool = False  # instead of the running cluster
     spool: Spool | None = None  # gets the events of each match
@@ -41,4 +43,5 @@ def search_binlogs(context: JobContext, request: SearchRequest) -> SearchResult:
 
 
 def open_binlogs(context: JobContext, request: SearchRequest) -> ServedBinlogs | ArchivedBinlogs:
+    """Return the binlogs to search: those of the archive, or those that the nodes serve."""
     return ArchivedBinlogs(context.open_archive()) if request.from_archive else ServedBinlogs(context.client)

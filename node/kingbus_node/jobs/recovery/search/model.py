@@ -44,6 +44,7 @@ class Criteria:
     columns: Sequence[ColumnPattern] = ()  # only the updates that have changed one; see `columns.ColumnFilter`
 
     def wants_table(self, name: TableName) -> bool:
+        """Return whether a table can match both the patterns of `tables` and those of `columns`, if there are any."""
         if self.columns and not any(pattern.table.may_match(name) for pattern in self.columns):
             return False
         return not self.tables or any(pattern.may_match(name) for pattern in self.tables)

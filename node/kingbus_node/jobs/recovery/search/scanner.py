@@ -80,6 +80,8 @@ class _Table:
 
 @dataclass(slots=True)
 class _Transaction:
+    """The transaction that is being read, and its matching changes so far."""
+
     event: bytes  # its GTID event
     position: int
     tables: dict[bytes, _Table] = field(default_factory=dict)  # by table id
@@ -141,6 +143,10 @@ class Scanner:
         finally:
             self._fragments.clear()
         yield from self._take_results()
+
+    def scan_or_pass(self, part: Run | Gap) -> Iterable[Match | Gap | Note | CommitTime]:
+        """Return the results of `scan` for a run, and a gap between runs as it is."""
+        return self.scan(part) if isinstance(part, Run) else [part]
 
     def _start(self, file: str) -> None:
         self._file = file
@@ -214,6 +220,7 @@ class Scanner:
         return np.array(wanted, np.bool_)[inverse]
 
     def _wanted_table(self, definition: bytes) -> _Table | None:
+        """Return the table of a table map, or None if it does not meet the criteria."""
         name = mapped_name(definition)
         return _Table(name, definition) if self._wants(name) else None
 
@@ -245,6 +252,7 @@ class Scanner:
             txn.xid = (prepare.gtrid.hex(), prepare.bqual.hex(), prepare.format_id)
 
     def _handle_large(self, event: LargeEvent, trailer: int) -> None:
+        """Like `_handle`, for an event that is read as a stream. `trailer` is the size of its checksum."""
         code = event.head[4]
         size = event.size - trailer
         reader = Reader(event.reader.chunks(size))
@@ -264,6 +272,7 @@ class Scanner:
             self._report_unknown(event.head)
 
     def _handle_payload(self, event: Reader) -> None:
+        """Take in the events of a compressed transaction, which have no checksums."""
         for item in split_events(unpack_payload(event)):
             if isinstance(item, LargeEvent):
                 _refuse_nesting(item.head[4])
@@ -274,6 +283,7 @@ class Scanner:
                 self._handle(item.data[start:end])
 
     def _handle_fragment(self, txn: _Transaction, fragment: Reader) -> None:
+        """Collect a fragment of a row event, and take that event in once it is whole."""
         try:
             event = self._fragments.add(fragment, lambda head: head[TABLE_ID] in txn.tables)
         except BinlogError as error:
@@ -312,7 +322,8 @@ class Scanner:
         if self._spool is not None:
             key = self._spool.add(table.definition, self._flavor, size, [event] if large is None else large.rest())
             change.kept.append(key)
-            large = None if large is None else self._spool.event(key)[2]
+            if large is not None:  # the spool has used the stream up
+                large = self._spool.event(key)[2]
         try:
             counter = table.counter = table.counter or RowCounter(TableMap.parse(table.definition, self._flavor))
             if self._columns is None or not self._is_in_range(txn):
@@ -321,11 +332,14 @@ class Scanner:
                 change.columns = self._columns.positions(counter.table, FilePosition(self._file, txn.position))
                 rows = _count_changed(change, counter.table, large or Reader([event]))
         except BinlogError as error:
-            change.rows, change.note = None, f"cannot count the rows: {error}"
+            change.rows = None
+            change.note = f"cannot count the rows: {error}"
         else:
-            change.rows = None if change.rows is None else change.rows + rows
+            if change.rows is not None:
+                change.rows += rows
 
     def _handle_statement(self, txn: _Transaction, size: int, event: Reader) -> None:
+        """Show a statement to the watcher, and add a change with an unknown number of rows for each matching table."""
         key = None
         if self._spool is not None:
             key = self._spool.add(b"", self._flavor, size, event.rest())
@@ -343,7 +357,8 @@ class Scanner:
                 if self._columns and self._is_in_range(txn) and not self._columns.may_have(table, place):
                     continue
                 change = self._change(txn, table, kind)
-                change.rows, change.statement = None, change.statement or statement.text[:_SUMMARY]
+                change.rows = None
+                change.statement = change.statement or statement.text[:_SUMMARY]
                 if key is not None and key not in change.kept[-1:]:
                     change.kept.append(key)
 
@@ -356,23 +371,27 @@ class Scanner:
                 self._results.append(Note(f"{matched} was prepared, and then rolled back by {name}", matched))
         elif ended[1] == b"COMMIT" and (kinds := self._criteria.kinds - {ChangeKind.DDL}):
             change = self._change(txn, ANY_TABLE, max(kinds))
-            change.rows, change.statement = None, statement.text
+            change.rows = None
+            change.statement = statement.text
             change.note = "its changes were prepared before the searched range"
 
     def _is_in_range(self, txn: _Transaction) -> bool:
         return self._criteria.wants_time(application_commit_time(txn.event, bool(self._trailer)))
 
     def _change(self, txn: _Transaction, table: TableName, kind: ChangeKind) -> Change:
+        """Return the transaction's change of one kind to a table, and add it if it is the first."""
         return txn.changes.get((table, kind)) or txn.changes.setdefault((table, kind), Change(table, kind))
 
     def _finish(self) -> Iterator[Match | Gap | Note]:
-        """End the current transaction."""
+        """End the current transaction. Yield it if it matches, and then the gaps and notes that were found in it."""
         if self._fragments.is_open:
             self._fragments.clear()
             self._report_gap("a fragmented row event without its last fragment")
-        txn, self._txn, least = self._txn, None, max(1, self._criteria.min_rows)
+        txn = self._txn
+        self._txn = None
         if txn is not None:
             name = None
+            least = max(1, self._criteria.min_rows)
             changes = [change for change in txn.changes.values() if change.rows is None or change.rows >= least]
             checksum = bool(self._trailer)
             if changes and self._criteria.wants_time(commit := application_commit_time(txn.event, checksum)):
@@ -386,7 +405,8 @@ class Scanner:
         yield from self._take_results()
 
     def _take_results(self) -> list[Gap | Note]:
-        results, self._results = self._results, []
+        results = self._results
+        self._results = []
         return results
 
 

@@ -16,7 +16,11 @@ _MAX_DISORDER: Final = 60 * SECOND
 
 
 class Search:
-    """One search. Its times are the commit times of transactions that were read, in Unix microseconds."""
+    """One search.
+
+    :ivar first: the commit time of the first transaction that was read, in Unix microseconds
+    :ivar last: that of the last one so far
+    """
 
     def __init__(
         self,
@@ -41,23 +45,40 @@ class Search:
 
     def run(self, binlogs: Iterable[Run | Gap]) -> Iterator[Match | Gap | Note]:
         """Yield the matches in the order of the log, and the gaps that may lie in the range."""
-        since = self._criteria.since
-        until = self._criteria.until
         gaps: list[Gap] = []  # held back until the next transaction shows whether they end before the range
-        late = 0  # consecutive sampled times that are well beyond the range; a single one may be from SET TIMESTAMP
+        late_times = 0  # consecutive sampled times well beyond the range; a single one may be from SET TIMESTAMP
         for part in binlogs:
-            for found in self._scanner.scan(part) if isinstance(part, Run) else [part]:
+            for found in self._scanner.scan_or_pass(part):
                 if isinstance(found, Gap):
-                    gaps += [found] if until is None or self.last is None or self.last < until else []
+                    if not self._has_passed_range():
+                        gaps.append(found)
                 elif not isinstance(found, CommitTime):
                     yield found
                 else:
                     self._tick()
-                    yield from (gap for gap in gaps if since is None or found.reaches(since) or not gap.is_placed)
+                    yield from self._not_before_range(gaps, following=found)
                     gaps = []
-                    is_late = until is not None and found.time >= until + _MAX_DISORDER
-                    late = late + (found.time != self.last) if is_late else 0
-                    self.first, self.last = found.time if self.first is None else self.first, found.time
-                    if late > 2:
+                    if not self._is_far_beyond_range(found):
+                        late_times = 0
+                    elif found.time != self.last:
+                        late_times += 1
+                    if self.first is None:
+                        self.first = found.time
+                    self.last = found.time
+                    if late_times > 2:
                         return
         yield from gaps
+
+    def _has_passed_range(self) -> bool:
+        """Return whether the last transaction that was read is after the range."""
+        until = self._criteria.until
+        return until is not None and self.last is not None and self.last >= until
+
+    def _is_far_beyond_range(self, commit: CommitTime) -> bool:
+        until = self._criteria.until
+        return until is not None and commit.time >= until + _MAX_DISORDER
+
+    def _not_before_range(self, gaps: Iterable[Gap], following: CommitTime) -> list[Gap]:
+        """Return the gaps, except those that end before the `following` transaction while that precedes the range."""
+        since = self._criteria.since
+        return [gap for gap in gaps if since is None or following.reaches(since) or not gap.is_placed]

@@ -68,6 +68,7 @@ class Spool:
                 yield {"error": str(error)}
 
     def _decode(self, table: TableMap, event: Reader, columns: frozenset[int] | None) -> Iterator[dict[str, Value]]:
+        """Yield the rows of one event, or with `columns` the updates of those. Note whether any padding is a guess."""
         may_guess = any(column.width and column.collation is None for column in table.columns)
         for row in read_rows(table, event, _MAX_VALUE):
             if columns is not None and not changes_columns(row, columns):
