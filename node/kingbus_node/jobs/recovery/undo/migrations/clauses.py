@@ -33,8 +33,10 @@ _EMPTY_DOCUMENTS: Final = {"JSON_ARRAY": "[]", "JSON_OBJECT": "{}"}
 
 
 class NoLiteral(Enum):
+    """The defaults of a column that are not a constant in its definition."""
+
     IMPLICIT = auto()  # there is no DEFAULT clause
-    COMPUTED = auto()
+    COMPUTED = auto()  # an expression, or a constant that cannot be read with certainty
 
 
 Default: TypeAlias = Decimal | str | bytes | NoLiteral | None
@@ -62,6 +64,8 @@ class Clause(NamedTuple):
 
 @dataclass(slots=True)
 class Alter:
+    """The effect of one ALTER TABLE on the columns of its table."""
+
     clauses: list[Clause] = field(default_factory=list)
     sets_charset: bool = False  # the table's default
     converts_to: str = ""  # the character set that all text columns get
@@ -73,6 +77,8 @@ class Alter:
 
 
 class AlterParser(Tokens):
+    """Reads one ALTER TABLE. Its methods raise NotUnderstoodError for anything that they do not know to be safe."""
+
     def __init__(self, statement: Statement) -> None:
         super().__init__(statement.text, statement.database, statement.sql_mode, truncated=statement.truncated)
         self._statement = statement
@@ -98,6 +104,7 @@ class AlterParser(Tokens):
         return self._alter
 
     def _read_option(self) -> bool:
+        """Read a table option or a change of the character set. Return False if something else is next."""
         if self.token in _OPTIONS:
             option = self.advance()
             self.skip("=")
@@ -116,11 +123,13 @@ class AlterParser(Tokens):
         return True
 
     def _read_charset(self) -> str:
+        """Read CHARACTER SET or COLLATE with its name, and return the character set."""
         _expect(self.skip(*_CHARSET))
         self.skip("SET", "=")
         return charset_of(self.identifier_or_string())
 
     def _read_clause(self) -> None:
+        """Read one change up to its comma. Changes of defaults, keys and partitions leave the columns as they are."""
         verb = self.advance()
         if verb == "ALTER":  # a default or a visibility
             self.skip("COLUMN", "IF", "EXISTS")
@@ -133,6 +142,7 @@ class AlterParser(Tokens):
         self.find(",", consume=False)
 
     def _read_columns(self, verb: str) -> None:
+        """Read the rest of a clause that adds, drops, modifies, changes or renames columns, after its `verb`."""
         _expect(self.skip("COLUMN") or verb in ("ADD", "DROP", "MODIFY", "CHANGE"))
         clauses = self._alter.clauses
         is_conditional = self.skip("IF", "NOT", "EXISTS")
@@ -151,6 +161,7 @@ class AlterParser(Tokens):
             clauses.append(Clause(name, new, None if verb == "RENAME" else self._read_declaration()))
 
     def _read_declaration(self) -> Declaration:
+        """Read a column's definition after its name: its type and its attributes."""
         found = Declaration(read_type(self, escapes=self._escapes))
         # For a TIMESTAMP, that depends on explicit_defaults_for_timestamp.
         is_nullable = found.type.kind is not ColumnType.TIMESTAMP2
@@ -170,6 +181,7 @@ class AlterParser(Tokens):
         return found
 
     def _read_attribute(self, found: Declaration) -> None:
+        """Read one attribute of a column, other than its character set or NULL, and enter it in `found`."""
         match word := self.advance():
             case "DEFAULT":
                 found.default = self._read_default()
@@ -192,6 +204,7 @@ class AlterParser(Tokens):
                     self.skip("KEY")
 
     def _read_default(self) -> Default:
+        """Read the value after DEFAULT. Return a number, a text, bytes, None for NULL, or else `NoLiteral.COMPUTED`."""
         if self.token == "(":
             self.advance()
             inner = self._read_default()
@@ -205,15 +218,20 @@ class AlterParser(Tokens):
             return Decimal(repr(float(number[0])) if number[2] else number[0])
         is_introduced = self.skip("_UTF8MB4", "_UTF8MB3", "_UTF8", "_BINARY", "N")
         if self.token.startswith("'" if self._statement.sql_mode & ANSI_QUOTES else ("'", '"')):
-            text = unquote(self.advance(), escapes=self._escapes)
-            collation = self._statement.collation
-            is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
-            # A session in utf8mb3 garbles the characters beyond these.
-            return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED
+            return self._read_text()
         value = NoLiteral.COMPUTED if self.token in _ENDS else self._read_word()
         return NoLiteral.COMPUTED if is_introduced else value
 
+    def _read_text(self) -> Default:
+        """Read a quoted default. It counts as computed if the session's character set may have changed it."""
+        text = unquote(self.advance(), escapes=self._escapes)
+        collation = self._statement.collation
+        is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
+        # A session in utf8mb3 garbles the characters beyond these.
+        return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED
+
     def _read_word(self) -> Default:
+        """Read a default that begins with a word: a bit or hex literal, a function call, NULL, TRUE or FALSE."""
         word = self.advance()
         if word in ("B", "X") and self.token.startswith("'"):
             word = f"0{word}{unquote(self.advance()).upper()}"

@@ -25,6 +25,8 @@ class NeedsOldDefinitionError(CannotUndoError):
 
 @dataclass(slots=True)
 class Migrated:
+    """The consequences of converting a mistake's rows, for the rest of the undo."""
+
     notes: list[str] = field(default_factory=list)  # for the plan
     needs_sql: bool = False  # images lack generated columns, which not every server computes for a row event
 
@@ -35,13 +37,17 @@ def follow_migrations(
     migrations: Mapping[TransactionPart, Sequence[Migration]],
     members: OldMembers,
 ) -> Migrated:
-    """Give those parts the present columns of their tables. Raises CannotUndoError and ServerError."""
+    """Convert the rows of the parts in `migrations` to the present columns of their tables.
+
+    A part is the changes of one transaction to one table. Raises CannotUndoError and ServerError.
+    """
     result = Migrated()
     tables: dict[TableName, PresentTable] = {}
     conversions: dict[tuple[bytes, int, bool], Conversion] = {}
 
     def conversion_of(part: TransactionPart, run: RowRun) -> Conversion:
-        key = run.table.definition, len(migrations[part]), part.columns is None
+        """Return the conversion for some rows. Those of one old form, with the same migrations to come, share it."""
+        key = run.table.definition, len(migrations[part]), part.is_from_spare
         if key not in conversions:
             is_oldest = part.table not in tables
             if is_oldest:
@@ -62,28 +68,31 @@ def follow_migrations(
         try:
             return conversion_of(part, run).convert(run)
         except UncertainError as error:
-            lacks_definition = isinstance(error, UnknownDefinitionError) and part.columns is None
-            raise (NeedsOldDefinitionError if lacks_definition else CannotUndoError)(
-                f"{part.original.name} changed {part.table}, which was altered since by {_names(migrations[part])}: "
-                f"{error}",
-                Obstacle.TABLE_CHANGED,
-            ) from error
+            problem = (
+                f"{part.original.name} changed {part.table}, which was altered since by {_names(migrations[part])}"
+            )
+            if isinstance(error, UnknownDefinitionError) and not part.is_from_spare:
+                raise NeedsOldDefinitionError(problem, Obstacle.TABLE_CHANGED, cause=error) from error
+            raise CannotUndoError(problem, Obstacle.TABLE_CHANGED, cause=error) from error
 
     mistake.rewrite(migrations, convert)
     return result
 
 
 def _check_triggers(session: DbaSession, mistake: Mistake) -> None:
+    """Raise UncertainError if a table with changes left has triggers, because the whole undo is about to use SQL."""
     for table in sorted({part.table for part in mistake.parts if part.rows_left}):
         if has_triggers(session, table):
             raise UncertainError(f"only SQL can compute its generated columns, and would run the triggers of {table}")
 
 
 def _names(migrations: Sequence[Migration]) -> str:
+    """List the transactions of those migrations that have changed columns."""
     return list_some([transaction for transaction, alter in migrations if alter.changes_columns])
 
 
 def _describe(table: TableName, migrations: Sequence[Migration], conversion: Conversion) -> list[str]:
+    """Return the lines that tell the user which columns of a table were added or dropped since the mistake."""
     lines = [f"{table} was altered since by {_names(migrations)}. Its old rows are converted."]
     if conversion.added:
         lines.append(f"  Rows that come back get the default of ADD COLUMN in: {', '.join(conversion.added)}")

@@ -14,11 +14,15 @@ UNLOGGED: Final = "the DDL in the binlog does not lead to its present columns"
 
 
 class Migration(NamedTuple):
+    """An ALTER TABLE that has kept the table's rows, and the name of its transaction."""
+
     transaction: str
     alter: Alter
 
 
 class Redefinition(NamedTuple):
+    """One migration's new definition of a column."""
+
     transaction: str
     declaration: Declaration | None  # None for CONVERT TO CHARACTER SET
     charset: str | None  # if it has text; None if that is unknown
@@ -34,37 +38,68 @@ class Lineage:
 
     @property
     def is_placed(self) -> bool:
+        """Whether a migration has given it FIRST or AFTER, and so may have moved it."""
         return any(step.declaration and step.declaration.is_placed for step in self.steps)
 
 
 def trace(
     names: Sequence[str], types: Sequence[DataType], charset: str | None, migrations: Sequence[Migration]
 ) -> list[Lineage]:
-    """Return the present columns, and then the dropped ones. `charset`: the table's default. Raises UncertainError."""
+    """Follow the present columns back through `migrations`. Return their lineages, and then those of dropped columns.
+
+    `names` and `types` describe the present columns, and `charset` is the table's default. Raises UncertainError.
+    """
     lineages = [Lineage(name.lower(), position) for position, name in enumerate(names)]
-    # A clause that was skipped shows in the number of columns, unless one of the other kind makes up for it.
-    if len({not one.old for _, alter in migrations for one in alter.clauses if one.is_conditional}) > 1:
-        raise UncertainError("the binlog does not say what IF EXISTS and IF NOT EXISTS have skipped")
-    for transaction, alter in reversed(migrations):
-        named = {lineage.old_name: lineage for lineage in lineages if lineage.old_name}
-        for lineage in named.values() if alter.converts_to else ():
-            if lineage.steps or (lineage.position is not None and types[lineage.position].is_text):
-                lineage.steps.insert(0, Redefinition(transaction, None, alter.converts_to))
-        for old, new, declaration, _ in alter.clauses:
-            if not new:
-                lineages.append(Lineage(old))
-                continue
-            if new not in named:
-                raise UncertainError(UNLOGGED)
-            lineage = named.pop(new)
-            lineage.old_name = old
-            if declaration is not None:
-                lineage.steps.insert(0, Redefinition(transaction, declaration, declaration.type.charset or charset))
-        earlier = [lineage.old_name for lineage in lineages if lineage.old_name]
-        if len(set(earlier)) < len(earlier):
-            raise UncertainError(UNLOGGED)
-        charset = None if alter.sets_charset else charset
+    _check_conditional_clauses(migrations)
+    for migration in reversed(migrations):
+        if migration.alter.converts_to:
+            _trace_conversion(lineages, types, migration)
+        _trace_clauses(lineages, charset, migration)
+        if migration.alter.sets_charset:  # the default before that is not known
+            charset = None
     return lineages
+
+
+def _check_conditional_clauses(migrations: Sequence[Migration]) -> None:
+    """Refuse migrations that have both ADD COLUMN IF NOT EXISTS and DROP COLUMN IF EXISTS.
+
+    A clause that was skipped shows in the number of columns, unless one of the other kind makes up for it.
+    """
+    conditional = [clause for _, alter in migrations for clause in alter.clauses if clause.is_conditional]
+    if any(clause.old for clause in conditional) and any(not clause.old for clause in conditional):
+        raise UncertainError("the binlog does not say what IF EXISTS and IF NOT EXISTS have skipped")
+
+
+def _trace_conversion(lineages: Sequence[Lineage], types: Sequence[DataType], migration: Migration) -> None:
+    """Add CONVERT TO CHARACTER SET to the past of each column that existed then, and that may have had text."""
+    for lineage in _by_old_name(lineages).values():
+        has_text_now = lineage.position is not None and types[lineage.position].is_text
+        if lineage.steps or has_text_now:
+            lineage.steps.insert(0, Redefinition(migration.transaction, None, migration.alter.converts_to))
+
+
+def _trace_clauses(lineages: list[Lineage], charset: str | None, migration: Migration) -> None:
+    """Give the lineages their names from before a migration, and append one for each column that it has dropped."""
+    named = _by_old_name(lineages)
+    for old, new, declaration, _ in migration.alter.clauses:
+        if not new:
+            lineages.append(Lineage(old))
+            continue
+        if new not in named:
+            raise UncertainError(UNLOGGED)
+        lineage = named.pop(new)
+        lineage.old_name = old
+        if declaration is not None:
+            step = Redefinition(migration.transaction, declaration, declaration.type.charset or charset)
+            lineage.steps.insert(0, step)
+    earlier = [lineage.old_name for lineage in lineages if lineage.old_name]
+    if len(set(earlier)) < len(earlier):  # two columns cannot have had the same name
+        raise UncertainError(UNLOGGED)
+
+
+def _by_old_name(lineages: Sequence[Lineage]) -> dict[str, Lineage]:
+    """Return the columns that existed before the migrations that have been traced so far, by their names then."""
+    return {lineage.old_name: lineage for lineage in lineages if lineage.old_name}
 
 
 def locate(
@@ -76,17 +111,25 @@ def locate(
     old = [lineage for lineage in lineages if lineage.old_name]
     if len(old) != len(names):
         raise UncertainError(UNLOGGED)
+    places = range(len(names))
+    if None in names:
+        return _locate_by_types(old, places, fits)
+
+    def is_named(lineage: Lineage, place: int) -> bool:
+        return lineage.old_name == str(names[place]).lower() and fits(lineage, place)
+
     kept = [lineage for lineage in old if lineage.position is not None]
     fixed = [lineage for lineage in kept if not lineage.is_placed]
-    places = range(len(names))
-    if None not in names:
+    _align(fixed, places, is_named)  # refuses if the columns that no migration has moved are in another order
+    return {lineage: _align([lineage], places, is_named)[lineage] for lineage in kept}
 
-        def is_named(lineage: Lineage, place: int) -> bool:
-            return lineage.old_name == str(names[place]).lower() and fits(lineage, place)
 
-        _align(fixed, places, is_named)
-        return {lineage: _align([lineage], places, is_named)[lineage] for lineage in kept}
-    # The others may have been anywhere. So a place is certain only if it is both the first and the last possible one.
+def _locate_by_types(old: Sequence[Lineage], places: range, fits: Callable[[Lineage, int], bool]) -> dict[Lineage, int]:
+    """Return the old position of each of the `old` columns that is left, if their order and types make that certain."""
+    kept = [lineage for lineage in old if lineage.position is not None]
+    fixed = [lineage for lineage in kept if not lineage.is_placed]
+    # Dropped and moved columns may have been anywhere. So the place of another one is certain only if it is both the
+    # first and the last possible one.
     found = _align(fixed, places, fits)
     is_certain = found == _align(reversed(fixed), reversed(places), fits)
     loose = [lineage for lineage in old if lineage not in found]

@@ -17,7 +17,10 @@ Members: TypeAlias = tuple[str, ...]
 
 
 class MemberHistory:
-    """The members that an unbroken series of statements has defined. `fold` is as in `altered_tables`."""
+    """The members that an unbroken series of statements has defined. Give `take` each statement, in order.
+
+    `fold` returns the name of a database or a table as the server compares it.
+    """
 
     def __init__(self, fold: Callable[[str], str]) -> None:
         self._fold = fold
@@ -26,10 +29,12 @@ class MemberHistory:
         self._temporary: set[TableName] = set()  # a statement with such a name may mean either table
 
     def of(self, table: TableName, column: str) -> Members | None:
+        """Return the members of a column, whose name is in lower case, or None if the statements do not show them."""
         table = self._folded(table)
         return None if table in self._temporary else self._tables.get(table, {}).get(column)
 
     def take(self, statement: Statement) -> None:
+        """Take account of a statement. DDL that is not understood erases the members of each table that it names."""
         parser = None
         try:
             parser = ChangeParser(statement.text, statement)
@@ -41,6 +46,7 @@ class MemberHistory:
                 self._complete.clear()
 
     def _take(self, parser: ChangeParser, names: list[TableName], statement: Statement) -> None:
+        """Follow DDL that creates, alters, renames or drops the tables with these `names`, or a whole database."""
         tables = self._tables
         match parser.verb, parser.kind:
             case _ if parser.temporary:
@@ -50,10 +56,7 @@ class MemberHistory:
                 self._tables = {name: columns for name, columns in tables.items() if name.database != database}
                 self._complete.add(database)
             case "CREATE", "TABLE":
-                # MySQL logs IF NOT EXISTS although the table exists.
-                if not parser.if_exists or (names[0] not in tables and names[0].database in self._complete):
-                    like = parser.like and self._folded(parser.like)
-                    tables[names[0]] = dict(tables.get(like, {})) if like else _read_create(statement)
+                self._create(parser, names[0], statement)
             case "ALTER", "TABLE":
                 old = tables.get(names[0], {})
                 tables.update({name: {} for name in names})
@@ -66,11 +69,22 @@ class MemberHistory:
                 for name in names:
                     tables.pop(name, None)
 
+    def _create(self, parser: ChangeParser, name: TableName, statement: Statement) -> None:
+        """Follow a CREATE TABLE. MySQL logs one with IF NOT EXISTS although the table exists, so that may not count."""
+        is_surely_new = name not in self._tables and name.database in self._complete
+        if parser.if_exists and not is_surely_new:
+            return
+        if parser.like:
+            self._tables[name] = dict(self._tables.get(self._folded(parser.like), {}))
+        else:
+            self._tables[name] = _read_create(statement)
+
     def _folded(self, name: TableName) -> TableName:
         return TableName(*(part and self._fold(part) for part in name))
 
 
 def _read_create(statement: Statement) -> dict[str, Members]:
+    """Return the members of each ENUM and SET column in a CREATE TABLE."""
     tokens = AlterParser(statement)
     found = {}
     separator = tokens.find("(")
@@ -84,12 +98,14 @@ def _read_create(statement: Statement) -> dict[str, Members]:
 
 
 def _altered(columns: dict[str, Members], statement: Statement) -> dict[str, Members]:
+    """Return the members of a table's columns after an ALTER TABLE. Raises NotUnderstoodError."""
     clauses = AlterParser(statement).read().clauses
-    result = {name: members for name, members in columns.items() if all(name not in one[:2] for one in clauses)}
+    named = {name for clause in clauses for name in (clause.old, clause.new)}
+    result = {name: members for name, members in columns.items() if name not in named}
     for old, new, declaration, is_conditional in clauses:
         members = declaration.type.members if declaration else columns.get(old)
-        if is_conditional:  # ADD COLUMN IF NOT EXISTS may have been skipped
-            members = members if members == columns.get(new) else None
+        if is_conditional and members != columns.get(new):  # ADD COLUMN IF NOT EXISTS may have been skipped
+            continue
         if new and members:
             result[new] = members
     return result

@@ -26,13 +26,14 @@ from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.migrations.members import MemberHistory, Members
 from kingbus_node.jobs.recovery.undo.original import OriginalTransaction, TransactionPart
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.problems import Message
 
 _HOUR: Final = 3600 * SECOND
 _GROWTH: Final = 8  # of the period that is searched, so that the cost depends on the age of the DDL
 
 
 class OldMembers:
-    """Methods raise OperationError, ServerError, ConfigError and OSError."""
+    """Looks up old members when they are needed. Methods raise OperationError, ServerError, ConfigError and OSError."""
 
     def __init__(
         self, context: JobContext, source: DbaSession, log: ClusterLog, fold: Callable[[str], str], cache: Path | None
@@ -42,19 +43,27 @@ class OldMembers:
         self._log = log
         self._fold = fold
         self._cache = cache
+        # For the transaction that was last asked about: the histories that have been read, and the remaining ones.
         self._search = lru_cache(1)(lambda original: (list[MemberHistory](), self._histories(original)))
 
     def find(self, part: TransactionPart, column: str) -> Members | None:
         """Return the members of a column just before a change, or None if nothing shows them."""
         tried, further = self._search(part.original)
-        while not (found := next(filter(None, (history.of(part.table, column) for history in tried)), None)):
-            if (history := next(further, None)) is None:
-                return None
+        for history in tried:
+            if members := history.of(part.table, column):
+                return members
+        for history in further:
             tried.append(history)
-        return found
+            if members := history.of(part.table, column):
+                return members
+        return None
 
     def _histories(self, original: OriginalTransaction) -> Iterator[MemberHistory]:
-        """Yield histories that end just before a transaction, the cheapest first."""
+        """Yield histories that end just before a transaction, the cheapest first.
+
+        Those are the last hour of the log, the newest dump, and then ever longer periods of the nodes' log and of the
+        archive.
+        """
         served = ServedBinlogs(self._context.client)
         yield self._from_log(served.read(max(0, original.committed - _HOUR)), original)
         note = self._source.observer.note_once
@@ -64,31 +73,36 @@ class OldMembers:
         except (OperationError, StoreError) as error:
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
-            note(f"No backup shows them: {error}")
+            note(Message("No backup shows them: ", error))
         age = _HOUR
         for log in (served, self._log):
-            log.starts_at_oldest &= log is served
+            if log is not served:  # its flag is from the reading for another purpose
+                log.starts_at_oldest = False
             with suppress(CannotUndoError):  # the archive cannot be read
                 while not log.starts_at_oldest and age < original.committed:
                     age *= _GROWTH
                     yield self._from_log(log.read(max(0, original.committed - age)), original)
 
     def _from_log(self, runs: Iterable[Run | Gap], original: OriginalTransaction) -> MemberHistory:
+        """Return the history of the DDL in `runs` between their last gap and a transaction; empty if they lack that."""
+
         def watch(statement: Statement, _name: str, place: FilePosition) -> None:
             if not place.reaches(original.start) and place.file != broken_file:
                 history.take(statement)
 
-        history, scanner = MemberHistory(self._fold), Scanner(Criteria(kinds=frozenset()), None, watch)
-        broken_file = ""
-        has_gap_inside = False
+        history = MemberHistory(self._fold)
+        scanner = Scanner(Criteria(kinds=frozenset()), None, watch)
+        broken_file = ""  # it has a gap at an unknown place, so none of its DDL counts
+        has_gap_inside = False  # the next run's file is such a one
         for run in runs:
             if isinstance(run, Run) and has_gap_inside:
                 broken_file = run.file
                 has_gap_inside = False
-            for found in scanner.scan(run) if isinstance(run, Run) else [run]:
+            for found in scanner.scan_or_pass(run):
                 self._source.tick()
                 if isinstance(found, Gap):  # which may hide DDL
-                    history, has_gap_inside = MemberHistory(self._fold), not found.is_placed
+                    history = MemberHistory(self._fold)
+                    has_gap_inside = not found.is_placed
                 elif scanner.last is not None and scanner.last.reaches(original.start):
                     return history
         return MemberHistory(self._fold)

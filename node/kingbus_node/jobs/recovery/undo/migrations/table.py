@@ -38,7 +38,13 @@ _Values: TypeAlias = list[bytes | None]
 
 
 class PresentTable:
-    """A table as a server has it now. Raises UncertainError and ServerError."""
+    """A table as a server has it now. Raises UncertainError and ServerError.
+
+    :ivar charset: its default character set
+    :ivar hidden: the number of hidden columns that MariaDB logs after the others, one for each unique hash
+    :ivar mapped: the table map that the server would log for it
+    :ivar layouts: for each logged column, the facts that decide how its values are stored in a row image
+    """
 
     def __init__(self, server: Queries, name: TableName) -> None:
         definition = read_table(server, name)
@@ -59,6 +65,7 @@ class PresentTable:
         self.key = key if key <= plain else plain  # the columns by which an undo may look for a row
 
     def types_of(self, columns: Sequence[TableColumn]) -> list[DataType]:
+        """Return the types of some columns. Raises UncertainError for a type that is not known."""
         types = []
         for column in columns:
             try:
@@ -109,11 +116,12 @@ class Conversion:
         return [column.name for column, source in pairs if source is None and not column.formula]
 
     def convert(self, run: RowRun) -> RowRun:
+        """Return changes with the images that they would have in the present table."""
         table = self._table
         if self.computed and any(one.formula and not one.is_virtual for one in local_times(table.columns)):
             raise UncertainError("a generated column depends on the time zone")
         end = len(self._old.columns)
-        sources = [*self.sources, *range(end - table.hidden, end)]
+        sources = [*self.sources, *range(end - table.hidden, end)]  # the hidden columns stay at the end
         absent = self.computed.union(at for at, source in enumerate(sources) if source in run.table.absent)
         mapped = replace(table.mapped, absent=absent)
         images = [*(run.before or ()), *(run.after or ())]
@@ -122,8 +130,9 @@ class Conversion:
         for at, _ in mapped.columns:
             source = sources[at]
             values: _Values = [None] * len(images) if source is None else old.values(source)
-            is_changed = at < len(self._stages) and self._stages[at]
-            columns.append(self._convert_column(at, values, run.rows) if is_changed else values)
+            if at < len(self._stages) and self._stages[at]:  # a migration has added or redefined it
+                values = self._convert_column(at, values, run.rows)
+            columns.append(values)
         # With binlog_row_image = MINIMAL, the two images of an update may have no column in common.
         images = _images(mapped, columns) if columns else [b""] * len(images)
         return run._replace(
@@ -131,7 +140,10 @@ class Conversion:
         )
 
     def _convert_column(self, at: int, values: _Values, rows: int) -> _Values:
-        """`values`: one for each row, or for an update those before it and then those after it."""
+        """Return the old `values` of a column in its present type. One that an undo does not need may become NULL.
+
+        There is a value for each of the `rows`, or for updates, all those before them and then all those after them.
+        """
         needed = set(values)
         if len(values) > rows and self._table.columns[at].name.lower() not in self._table.key:
             # An undo neither compares nor writes what an update has left alone, so NULL can stand in for that.
@@ -151,6 +163,9 @@ class Conversion:
         return [results.get(value) for value in values]
 
     def _convert_value(self, at: int, value: bytes | None) -> bytes | None:
+        """Take one value through each migration of its column. The migration that has added the column gives its
+        default.
+        """
         source = self.sources[at]
         old = None if source is None else self._old_types[source]
         for (transaction, declaration, _), new in zip(self._lineages[at].steps, self._stages[at], strict=True):
@@ -189,6 +204,7 @@ class Conversion:
         return [*stages[:-1], present]
 
     def _fits(self, lineage: Lineage, place: int) -> bool:
+        """Return whether a present column can have been the one at an old position, as far as the old type shows."""
         assert lineage.position is not None
         old = self._old_types[place]
         new = self._table.types[lineage.position]
@@ -204,6 +220,7 @@ class Conversion:
 
 
 def _read_charsets(server: Queries) -> Charsets:
+    """Read the server's character sets, with their sizes and the ids of their collations."""
     sizes = server.query("SELECT CHARACTER_SET_NAME, MAXLEN FROM information_schema.CHARACTER_SETS")
     views = ("COLLATIONS", "COLLATION_CHARACTER_SET_APPLICABILITY")  # MariaDB has its newer ids only in the second
     rows = [row for view in views for row in server.table(f"SELECT * FROM information_schema.{view}")]
@@ -214,10 +231,12 @@ def _read_charsets(server: Queries) -> Charsets:
 
 
 def _layout(column: Column) -> tuple[int, ...]:
+    """Return the facts of a table map that decide how a column's values are stored in a row image."""
     return column.type, column.size, column.prefix, column.precision, column.scale, column.width, column.limit
 
 
 def _meaning(one: DataType) -> tuple[object, ...]:
+    """Return the facts of a type that decide what its stored values mean."""
     return one.kind, one.length, one.scale, one.unsigned, one.members
 
 

@@ -25,7 +25,7 @@ PACKED: Final = {"uuid": 16, "inet6": 16, "inet4": 4}
 
 @dataclass(frozen=True, slots=True)
 class DataType:
-    """None stands for what is not known."""
+    """The type of a column. None stands for what is not known."""
 
     kind: ColumnType
     length: int = 0  # characters, digits or bits; for a TEXT or a BLOB, the bytes of its length
@@ -61,6 +61,7 @@ class Charsets(NamedTuple):
     of_collation: Mapping[int, str]
 
     def applied(self, data_type: DataType, charset: str | None) -> DataType:
+        """Return a string type with another character set."""
         return replace(data_type, charset=charset, character_bytes=self.sizes.get(charset or "", 1))
 
 
@@ -118,6 +119,7 @@ def read_type(tokens: Tokens, *, escapes: bool) -> DataType:
 
 
 def _sized(found: DataType, length: int, scale: int | None = None) -> DataType:
+    """Return a type with the numbers from its parentheses, whose meaning depends on the type."""
     if found.kind in (*INTEGERS, _T.YEAR):  # only a width for display
         return found
     if found.kind in TIMES:
@@ -162,6 +164,7 @@ def map_definition(name: TableName, types: Sequence[DataType]) -> bytes:
 
 
 def _metadata(one: DataType) -> Sequence[int]:
+    """Return the bytes with which a table map describes a column's size; none for most types."""
     by_kind: dict[ColumnType, Sequence[int]] = {
         **dict.fromkeys((_T.FLOAT, _T.JSON, _T.GEOMETRY), (4,)),
         **dict.fromkeys(TIMES, (one.scale,)),

@@ -47,25 +47,42 @@ def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
     if old.kind in _EXACT and new.kind in _EXACT:
         return _number(_read_number(data, old), new)
     if old.kind in _FLOATS and new.kind in (old.kind, _T.DOUBLE):
-        (number,) = struct.unpack(_FLOATS[old.kind], data)
-        if new.length and (old.kind, old.length, old.scale) != (new.kind, new.length, new.scale):
-            raise UnknownDefinitionError("its values may have been rounded")
-        _require(number >= 0 or not new.unsigned)
-        return struct.pack(_FLOATS[new.kind], number)
+        return _converted_float(data, old, new)
     _require(old.kind is new.kind and new.kind is not _T.GEOMETRY, "its values may have another meaning now")
     if new.kind in TIMES:
-        width = (old.scale + 1) // 2
-        packed = int.from_bytes(data, "big") - _time_offset(old)
-        whole, part = divmod(abs(packed), 1 << 8 * width)
-        return _time(whole, part * 100 ** (3 - width), new, is_negative=packed < 0)
+        return _converted_time(data, old, new)
     if new.kind in (_T.ENUM, _T.SET):
-        if old.members is None:
-            raise UnknownDefinitionError("neither the binlogs nor a dump show which members it had before")
-        # A server shows a character beyond utf8mb3 as a question mark.
-        is_kept = old.members == (new.members or ())[: len(old.members)] and "?" not in "".join(old.members)
-        _require(is_kept, "its members were reordered, renamed or removed")
-        return data.ljust(new.member_bytes, b"\0")
-    return _number(int.from_bytes(data, "big"), new) if new.kind is _T.BIT else data
+        return _converted_members(data, old, new)
+    if new.kind is _T.BIT:
+        return _number(int.from_bytes(data, "big"), new)
+    return data
+
+
+def _converted_float(data: bytes, old: DataType, new: DataType) -> bytes:
+    """Return a FLOAT or a DOUBLE in a type that is at least as wide, unless that has a new number of digits."""
+    (number,) = struct.unpack(_FLOATS[old.kind], data)
+    if new.length and (old.kind, old.length, old.scale) != (new.kind, new.length, new.scale):
+        raise UnknownDefinitionError("its values may have been rounded")
+    _require(number >= 0 or not new.unsigned)
+    return struct.pack(_FLOATS[new.kind], number)
+
+
+def _converted_time(data: bytes, old: DataType, new: DataType) -> bytes:
+    """Return a TIME, a DATETIME or a TIMESTAMP with another number of fractional digits."""
+    fraction_bytes = (old.scale + 1) // 2
+    packed = int.from_bytes(data, "big") - _time_offset(old)
+    whole, fraction = divmod(abs(packed), 1 << (8 * fraction_bytes))
+    return _time(whole, fraction * 100 ** (3 - fraction_bytes), new, is_negative=packed < 0)
+
+
+def _converted_members(data: bytes, old: DataType, new: DataType) -> bytes:
+    """Return the value of an ENUM or a SET, if its members have only been added to at the end."""
+    if old.members is None:
+        raise UnknownDefinitionError("neither the binlogs nor a dump show which members it had before")
+    # A server shows a character beyond utf8mb3 as a question mark.
+    is_kept = old.members == (new.members or ())[: len(old.members)] and "?" not in "".join(old.members)
+    _require(is_kept, "its members were reordered, renamed or removed")
+    return data.ljust(new.member_bytes, b"\0")
 
 
 def default_value(default: Default, new: DataType) -> bytes | None:
@@ -91,6 +108,7 @@ def default_value(default: Default, new: DataType) -> bytes | None:
 
 
 def _implicit_default(new: DataType) -> bytes:
+    """Return the value of a NOT NULL column without a DEFAULT: zero, an empty value, or the first member of an ENUM."""
     if new.kind in _NUMBERS:
         return _number(0, new)
     if new.kind in (_T.ENUM, _T.SET):
@@ -102,21 +120,36 @@ def _implicit_default(new: DataType) -> bytes:
 
 
 def _text_default(text: str, new: DataType) -> bytes:
+    """Return the value that a quoted default has in a column's type."""
     if new.kind in STRINGS:
         return _string(text.encode(), _LITERAL, new)
     if new.kind in (*_EXACT, *_FLOATS) and re.fullmatch(r"(-(?=.*[1-9]))?[0-9]+(\.[0-9]+)?", text):
         return _number(Fraction(text), new)
     if new.members is not None:
-        chosen = {text} if new.kind is _T.ENUM else set(filter(None, text.split(",")))
-        _require(chosen <= set(new.members), _NO_CONSTANT)
-        bits = sum(1 << new.members.index(member) for member in chosen)
-        return (bits.bit_length() if new.kind is _T.ENUM else bits).to_bytes(new.member_bytes, "little")
+        return _member_number(text, new.kind, new.members).to_bytes(new.member_bytes, "little")
     if new.kind is _T.JSON and text in _DOCUMENTS:
         return _DOCUMENTS[text]
+    return _time_default(text, new)
+
+
+def _member_number(text: str, kind: ColumnType, members: tuple[str, ...]) -> int:
+    """Return the stored number for a value of an ENUM, which counts from 1, or of a SET, which has a bit for each."""
+    if kind is _T.ENUM:
+        _require(text in members, _NO_CONSTANT)
+        return members.index(text) + 1
+    chosen = set(filter(None, text.split(",")))
+    _require(chosen <= set(members), _NO_CONSTANT)
+    return sum(1 << members.index(member) for member in chosen)
+
+
+def _time_default(text: str, new: DataType) -> bytes:
+    """Return the value of a quoted default of a DATE, a DATETIME or a TIME. Refuse any other type."""
     _require(new.kind is not _T.TIMESTAMP2, "its default depends on the time zone")
     moment = _MOMENT.fullmatch(text)
-    if moment is None or new.kind not in ((_T.DATE, _T.DATETIME2) if moment[1] else (_T.TIME2,)):
+    if moment is None:
         raise UncertainError(_NO_CONSTANT)
+    has_date = bool(moment[1])
+    _require(new.kind in ((_T.DATE, _T.DATETIME2) if has_date else (_T.TIME2,)), _NO_CONSTANT)
     year, month, day, hour, minute, second = map(int, moment.groups("0")[:6])
     if new.kind is _T.DATE:
         _require(not moment[7], _NO_CONSTANT)
@@ -126,31 +159,46 @@ def _text_default(text: str, new: DataType) -> bytes:
 
 
 def _string(data: bytes, old: DataType, new: DataType) -> bytes:
+    """Return a string in another string type, if the server would have kept its bytes."""
     if old.kind is _T.STRING:  # an image lacks the padding, which is a part of the value only in a BINARY
         if old.charset is None and (new.kind, new.width) != (old.kind, old.width):
             raise UnknownDefinitionError("the binlog does not say whether it was CHAR or BINARY")
-        data = data.ljust(old.width, b"\0") if old.charset == "binary" else data
-    if new.charset == "binary":
-        is_same = old.charset not in PACKED and (old.kind is not _T.STRING or len(data) == old.width)
-    elif old.charset == new.charset is not None:
-        is_same = True
-    elif old.charset in _UTF8 and new.charset in _UTF8:
-        is_same = new.charset == "utf8mb4" or max(data, default=0) < 0xF0
-    else:
-        is_same = data.isascii() and b"\0" not in data and {old.charset, new.charset}.isdisjoint(_NOT_ASCII)
-    if not is_same and old.charset is None:
-        raise UnknownDefinitionError("the binlog does not say which character set it had")
-    _require(is_same, "its character set may have changed")
-    if new.kind is _T.BLOB:
-        _require(len(data) < 1 << 8 * new.length)
-    elif len(data) > new.length:
-        is_wider = (old.kind, old.charset) == (new.kind, new.charset) and old.width <= new.width
-        _require(is_wider or (new.charset in _UTF8 and len(data.decode(errors="replace")) <= new.length))
-    _require(new.kind is not _T.STRING or old.kind is _T.STRING or not new.is_text or not data.endswith(b" "))
+        if old.charset == "binary":
+            data = data.ljust(old.width, b"\0")
+    if not _keeps_bytes(data, old, new):
+        if old.charset is None:
+            raise UnknownDefinitionError("the binlog does not say which character set it had")
+        raise UncertainError("its character set may have changed")
+    _require(_fits_length(data, old, new))
+    becomes_char = new.kind is _T.STRING and old.kind is not _T.STRING and new.is_text
+    _require(not (becomes_char and data.endswith(b" ")))  # a CHAR loses trailing spaces
     return data
 
 
+def _keeps_bytes(data: bytes, old: DataType, new: DataType) -> bool:
+    """Return whether a string is sure to have the same bytes in the new character set as in the old one."""
+    if new.charset == "binary":  # a shorter CHAR might get its padding
+        return old.charset not in PACKED and (old.kind is not _T.STRING or len(data) == old.width)
+    if old.charset is not None and old.charset == new.charset:
+        return True
+    if old.charset in _UTF8 and new.charset in _UTF8:  # utf8mb3 lacks the characters of four bytes
+        return new.charset == "utf8mb4" or max(data, default=0) < 0xF0
+    return data.isascii() and b"\0" not in data and {old.charset, new.charset}.isdisjoint(_NOT_ASCII)
+
+
+def _fits_length(data: bytes, old: DataType, new: DataType) -> bool:
+    """Return whether a string is sure not to be too long for the new type."""
+    if new.kind is _T.BLOB:
+        return len(data) < 1 << (8 * new.length)
+    if len(data) <= new.length:  # it has no more characters than bytes
+        return True
+    if (old.kind, old.charset) == (new.kind, new.charset) and old.width <= new.width:
+        return True
+    return new.charset in _UTF8 and len(data.decode(errors="replace")) <= new.length
+
+
 def _read_number(data: bytes, old: DataType) -> Fraction | int:
+    """Return the value of an integer or a DECIMAL. Refuse an integer whose sign depends on an unknown UNSIGNED."""
     if old.kind is _T.DECIMAL:
         return Fraction(str(decode_value(Column(old.kind, precision=old.length, scale=old.scale), data)))
     if old.unsigned is None and data[-1] & 0x80:
@@ -159,6 +207,7 @@ def _read_number(data: bytes, old: DataType) -> Fraction | int:
 
 
 def _number(number: Fraction | int, new: DataType) -> bytes:
+    """Encode a number in a numeric type. Refuse one that is out of range, or that has too many decimals."""
     _require(number >= 0 or not new.unsigned)
     if new.kind in _FLOATS:  # with a scale, the server rounds in binary, which keeps only what is exact there
         _require(not new.length or (float(number) == number and (number * 10**new.scale).denominator == 1))
@@ -196,6 +245,7 @@ def _decimal(scaled: int, new: DataType) -> bytes:
 
 
 def _time(whole: int, microseconds: int, new: DataType, *, is_negative: bool = False) -> bytes:
+    """Encode a TIME, a DATETIME or a TIMESTAMP. `whole` is its packed value without the fraction of a second."""
     _require(not microseconds % 10 ** (6 - new.scale))
     width = (new.scale + 1) // 2
     packed: int = whole << 8 * width | microseconds // 100 ** (3 - width)
@@ -203,7 +253,11 @@ def _time(whole: int, microseconds: int, new: DataType, *, is_negative: bool = F
 
 
 def _time_offset(one: DataType) -> int:
-    return 0 if one.kind is _T.TIMESTAMP2 else 1 << 8 * (TIMES[one.kind] + (one.scale + 1) // 2) - 1
+    """Return what is added to a packed time for storage. It sets the highest bit, except in a TIMESTAMP."""
+    if one.kind is _T.TIMESTAMP2:
+        return 0
+    size = TIMES[one.kind] + (one.scale + 1) // 2
+    return 1 << (8 * size - 1)
 
 
 def _require(condition: bool, problem: str = _UNFIT) -> None:
