@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from hashlib import sha256
 
+import pytest
+
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
@@ -46,3 +48,22 @@ def test_widest_scope_fits_identifiers_and_is_read_back():
     written = names(10**12, scope=scope, columns=())
     assert max(map(len, written)) <= 64
     assert sum(ProgressRecord.parse(f"SAVEPOINT `{name}`".encode()).scope for name in written) == scope
+
+
+@pytest.mark.parametrize(
+    ("columns", "number", "rows_left", "has_other_numbering"),
+    [
+        (None, 3, 3, False),
+        ((), 10**18 + 3, 3, False),
+        (None, 10**18 + 3, 9, True),
+        ((), 3, 9, True),
+        (None, 10**18, 0, False),  # a run with a spare server has finished
+        ((), 0, 9, True),
+        ((), 2 * 10**18 + 3, 9, True),
+    ],
+)
+def test_savepoint_is_continued_only_with_its_own_numbering(columns, number, rows_left, has_other_numbering):
+    original = OriginalTransaction(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
+    part = TransactionPart(original, TableName("shop", "orders"), rows=9, rows_left=9, columns=columns)
+    part.take_record(ProgressRecord.parse(f"SAVEPOINT {PREFIX}_{number}".encode()))
+    assert (part.rows_left, part.has_other_numbering) == (rows_left, has_other_numbering)

@@ -36,7 +36,9 @@ from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util import older_nodes
 from kingbus_node.util.listing import counted
+from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import interruptible
+from kingbus_node.util.suggestions import Spelling, suggest
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -64,13 +66,13 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     files = client.binlogs(seconds=None)
     show(client.last_json, form, _binlogs_report(files))
     if unknown := sum(file.archived and file.last_time is None for file in files):
-        click.echo(
-            printable(
-                f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
-                "background; run this again. If they stay unknown, run `kingbus archive verify`."
-            ),
-            err=True,
+        note = Message(
+            f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
+            "background; run this again. If they stay unknown, run ",
+            suggest("archive verify"),
+            ".",
         )
+        click.echo(printable(note), err=True)
 
 
 def _binlogs_report(files: Sequence[Binlog]) -> Report:
@@ -168,7 +170,9 @@ def purge(
             return
         click.echo(_plan_report(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
-        to, until = plan.oldest, None  # only what was confirmed, even if a replica has disconnected since
+        # Purge only what was confirmed, even if a replica has disconnected since.
+        to = plan.oldest
+        until = None
     result = client.purge(to, until)
     show(client.last_json, form, _purged_report(result))
     if not prompts and (result.cut_off or result.silent):
@@ -205,7 +209,7 @@ def _archive_note(result: PurgeResult, *, done: bool) -> dict[str, str]:
     files = names[0] if len(names) == 1 else f"{names[0]} to {names[-1]}"
     return {
         "No longer served" if done else "Stops serving": f"{files}, permanently, also from the archive",
-        "Archive": f"{text(url)} keeps the data for `kingbus restore`",
+        "Archive": printable(Message(text(url), " keeps the data for ", suggest("restore"))),
         "Hint": "--keep-archived frees disk space and keeps serving the files",
     }
 
@@ -305,7 +309,8 @@ def export(
     known = {file.name: file.size for file in listed if file is not None}
     unknown = [name for name in files if name not in known]
     if unknown:
-        raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; kingbus binlogs list shows them")
+        command = Spelling().command(suggest("binlogs list"))
+        raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; {command} shows them")
     wanted = known if every else {name: known[name] for name in files}
     if target == "-":
         binlogs_export.to_stream(client, wanted, sys.stdout.buffer)

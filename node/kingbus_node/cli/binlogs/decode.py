@@ -128,7 +128,8 @@ class _Decoder:
     def _content(self, kind: int, event: bytes) -> tuple[str, list[Value]]:
         if kind == EventType.FORMAT_DESCRIPTION:
             found = FormatDescription.parse(event)
-            self._checksum, self._flavor = found.checksum is ChecksumAlgorithm.CRC32, found.flavor
+            self._checksum = found.checksum is ChecksumAlgorithm.CRC32
+            self._flavor = found.flavor
         info = describe(kind, event, self._checksum)
         body = event[: len(event) - (CHECKSUM_LENGTH if self._checksum else 0)]
         if kind == EventType.TABLE_MAP:

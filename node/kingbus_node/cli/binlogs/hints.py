@@ -1,9 +1,9 @@
-"""The ways back with which ``kingbus binlogs search`` ends."""
+"""The commands with which ``kingbus binlogs search`` tells the user how to recover from the transactions it lists."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from enum import Enum, auto
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.table_names import ChangeKind
@@ -13,26 +13,43 @@ from kingbus_node.jobs.recovery.search.model import Match
 from kingbus_node.util.suggestions import suggest
 
 
-class RecoveryHint(NamedTuple):
-    """A command that recovers from one kind of transaction. The transaction's name goes between the two parts."""
+class RecoveryHint(Enum):
+    """The ways to recover from a transaction, which depend on what the binlog has of it."""
 
-    purpose: str
-    before: str
-    after: tuple[str, ...] = ()
+    UNDO = auto()  # the binlog has its rows
+    UNDO_REMOVAL_WITH_SPARE = auto()  # a DROP or a TRUNCATE
+    UNDO_STATEMENT_WITH_SPARE = auto()  # rows were changed in statement format
+    RESTORE_BEFORE_GTID = auto()  # other DDL, which no undo takes back
+    RESTORE_UNTIL_POSITION = auto()  # such DDL without a GTID
 
     def line(self, selection: Sequence[str]) -> str:
-        return f"{self.purpose}: {spelling().command(suggest(self.before, *selection, *self.after))}"
+        """Return the hint for this user. `selection` is the transaction's name, and any options that narrow it."""
+        match self:
+            case RecoveryHint.UNDO:
+                purpose = "To take a transaction back"
+                command = suggest("binlogs undo", *selection)
+            case RecoveryHint.UNDO_REMOVAL_WITH_SPARE:
+                purpose = "To take a DROP or TRUNCATE back, with a backup and an empty server"
+                command = suggest("binlogs undo", *selection, "--spare", "HOST:PORT")
+            case RecoveryHint.UNDO_STATEMENT_WITH_SPARE:
+                purpose = "To take a statement back, with a backup and an empty server"
+                command = suggest("binlogs undo", *selection, "--spare", "HOST:PORT")
+            case RecoveryHint.RESTORE_BEFORE_GTID:
+                purpose = "To get a table as it was before DDL"
+                command = suggest("restore", "--into", "HOST:PORT", "--table", "TABLE", "--before-gtid", *selection)
+            case RecoveryHint.RESTORE_UNTIL_POSITION:
+                purpose = "To get a table as it was before DDL"
+                command = suggest("restore", "--into", "HOST:PORT", "--table", "TABLE", "--until-position", *selection)
+        return f"{purpose}: {spelling().command(command)}"
 
 
 def recovery_hint(match: Match) -> RecoveryHint | None:
-    """Return the command that recovers from a transaction, if there is one."""
+    """Return the way to recover from a transaction, if one is known."""
     if all(change.rows for change in match.changes):
-        return RecoveryHint("To take a transaction back", "binlogs undo")
+        return RecoveryHint.UNDO
     ddl = [change.statement or "" for change in match.changes if change.kind is ChangeKind.DDL]
     if not all(read_removal(Statement(text.encode(errors="replace"))) for text in ddl):
-        before = "--before-gtid" if match.gtid else "--until-position"
-        return RecoveryHint("To get a table as it was before DDL", f"restore --into HOST:PORT --table TABLE {before}")
-    if any(change.statement for change in match.changes):
-        purpose = f"To take {'a DROP or TRUNCATE' if ddl else 'a statement'} back, with a backup and an empty server"
-        return RecoveryHint(purpose, "binlogs undo", ("--spare", "HOST:PORT"))
-    return None
+        return RecoveryHint.RESTORE_BEFORE_GTID if match.gtid else RecoveryHint.RESTORE_UNTIL_POSITION
+    if not any(change.statement for change in match.changes):
+        return None
+    return RecoveryHint.UNDO_REMOVAL_WITH_SPARE if ddl else RecoveryHint.UNDO_STATEMENT_WITH_SPARE

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -33,6 +33,14 @@ if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
 
 _SECOND: Final = 1_000_000
+
+
+class _Printed(NamedTuple):
+    """The numbers of matches and gaps that a search has printed, and each hint with the last match that it fits."""
+
+    matches: int
+    gaps: int
+    hints: dict[RecoveryHint, str]
 
 
 @click.command()
@@ -88,12 +96,7 @@ def search(
 
     If the binlog lacks the names of columns, --column logs in to the source to read them.
     """
-    choosing = {
-        "--config": job.config is not None,
-        "--from-archive": from_archive,
-        "--archive": job.archive is not None,
-    }
-    option = next((name for name, is_given in choosing.items() if is_given), None)
+    option = _archive_option(job, from_archive=from_archive)
     if option:
         _check_archive_option(option)
     criteria = replace(parse_criteria(tables, kinds, columns, when, until), min_rows=min_rows)
@@ -113,7 +116,7 @@ def search(
         ):
             request = SearchRequest(criteria, bool(option), spool, source)
             result = begin_search(context, request)
-            matches, gaps, hints = _print_found(request, result, form)
+            printed = _print_found(request, result, form)
     except click.ClickException as error:
         if isinstance(error.__cause__, BrokenPipeError):
             raise error.__cause__ from None  # click ends quietly
@@ -123,15 +126,33 @@ def search(
             "Note: the binlog does not tell BINARY, UUID and INET columns from CHAR, so trailing zero bytes were "
             "restored only in values that do not look like text. With binlog_row_metadata = MINIMAL, it tells."
         )
-    for line in _summary(request, result, matches, option):
+    for line in _summary(request, result, printed.matches, option):
         _tell(line)
-    only = [word for column in columns for word in ("--column", column)]
-    for hint, name in hints.items() if form == "table" and not option else ():
-        _tell(hint.line([name if matches == 1 else "GTID", *only]))
-    if any("%" in table for table in tables) and not matches:
+    if form == "table" and not option:
+        _tell_hints(printed, columns)
+    if any("%" in table for table in tables) and not printed.matches:
         _tell("In --table, % is an ordinary character. The wildcard is *.")
-    if gaps:
+    if printed.gaps:
         raise click.ClickException("the list may be incomplete, because part of the range could not be searched")
+
+
+def _archive_option(job: JobOptions, *, from_archive: bool) -> str | None:
+    """Return the name of an option that chooses the archive, or None if the running cluster is to be searched."""
+    if job.config is not None:
+        return "--config"
+    if from_archive:
+        return "--from-archive"
+    if job.archive is not None:
+        return "--archive"
+    return None
+
+
+def _tell_hints(printed: _Printed, columns: Sequence[str]) -> None:
+    """Show the commands that recover from the matches. They name the transaction if there is only one."""
+    column_options = [word for column in columns for word in ("--column", column)]
+    for hint, name in printed.hints.items():
+        transaction = name if printed.matches == 1 else "GTID"
+        _tell(hint.line([transaction, *column_options]))
 
 
 def _check_archive_option(option: str) -> None:
@@ -146,8 +167,8 @@ def _check_archive_option(option: str) -> None:
         raise click.UsageError(f"give only one of --admin, to search a cluster, and {option}, to search its archive")
 
 
-def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[RecoveryHint, str]]:
-    """Return the numbers of matches and of gaps, and each way back with the last transaction that it fits."""
+def _print_found(request: SearchRequest, result: SearchResult, form: str) -> _Printed:
+    """Run the search, and print its matches, gaps and notes as they are found."""
     from kingbus_node.cli.binlogs.hints import recovery_hint
     from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
     from kingbus_node.jobs.recovery.search.model import Gap, Match
@@ -167,7 +188,7 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tup
                 gaps += 1
             else:
                 _tell(f"Note: {found.text}")
-    return matches, gaps, hints
+    return _Printed(matches, gaps, hints)
 
 
 def _summary(request: SearchRequest, result: SearchResult, matches: int, option: str | None) -> Iterator[str]:

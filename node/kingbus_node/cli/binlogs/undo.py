@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
@@ -34,9 +34,13 @@ from kingbus_node.cli.options import (
 from kingbus_node.cli.output import Format, output_option, print_data, printable
 from kingbus_node.cli.times import is_relative
 from kingbus_node.cli.typed import spelling, typed_arguments
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.search.model import Criteria
+    from kingbus_node.jobs.recovery.undo.matches import UndoSearch
     from kingbus_node.jobs.recovery.undo.request import UndoResult
 
 _EXIT_REFUSED: Final = 3
@@ -106,6 +110,7 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 def undo(
     job: JobOptions,
     form: Format,
+    transactions: Sequence[str],
     tables: Sequence[str],
     kept_tables: Sequence[str],
     whole_transactions: bool,
@@ -114,6 +119,9 @@ def undo(
     kinds: Sequence[str],
     when: str | None,
     until: str | None,
+    spare: Address | None,
+    spare_defaults_file: Path | None,
+    listen: Address | None,
     **options: Any,  # noqa: ANN401
 ) -> None:
     """Take transactions back on the source. Later work survives.
@@ -125,49 +133,72 @@ def undo(
 
     It exits with 3 if it cannot recover the old rows, and with 4 if rows were changed again after the mistake.
     """
-    _check_selection(options["transactions"], when, until, is_narrow=bool(tables or columns))
+    _check_selection(transactions, when, until, is_narrow=bool(tables or columns))
     if columns and set(columns) <= set(kept):
         raise click.UsageError("--keep-column keeps all that --column names. Leave out one of them")
     criteria = parse_criteria(tables, kinds, columns, when, until)
     with needs_node_extra():
         from kingbus_node.jobs.recovery.undo.choice import Choice
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
-        from kingbus_node.jobs.recovery.undo.matches import UndoSearch
-        from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest
+        from kingbus_node.jobs.recovery.undo.request import SpareServer, UndoRequest
     choice = Choice(frozenset(map(ChangeKind, kinds)), criteria.columns, [ColumnPattern.parse(name) for name in kept])
     if whole_transactions:
         choice = Choice(kept=choice.kept)
-    search = None
-    if when is not None:
-        when = _as_typed("--time", when)
-        until = until and _as_typed("--until", until)
-        moves = until is None or is_relative(until) or is_relative(when)
-        words = json.dumps([when, until, sorted(tables), sorted(kinds), sorted(columns)])
-        search = UndoSearch(criteria, words if moves else "", ChangeKind.DDL in kinds)
     request = UndoRequest(
+        transactions=transactions if when is None else _search(criteria, when, until, tables, kinds, columns),
         tables=() if whole_transactions else criteria.tables,
         kept_tables=[TablePattern.parse(name, ignore_case=True) for name in kept_tables],
         choice=choice,
-        search=search,
+        spare=None if spare is None else SpareServer(spare, spare_defaults_file, listen),
         arguments=typed_arguments(),
         **options,
     )
+    has_choice = bool(str(choice))
     started = time.monotonic()
     with job.running(request.source or "the source", script=form == "table") as context:
         try:
             result = undo_transactions(context, request)
         except TransactionNameError as error:
-            raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
+            raise click.BadParameter(printable(error), param_hint="GTID") from error
         if job.dry_run and result.failure is None and result.is_finished:
-            context.observer.note(_summary(result, has_choice=bool(str(choice))))
+            context.observer.note(_summary(result, has_choice=has_choice))
     print_data(_fields(result) | {"seconds": round(time.monotonic() - started, 3), "dry_run": job.dry_run}, form)
     if result.failure is not None:
-        has_conflicts = isinstance(result.failure, ConflictsError)
-        done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
-        click.ClickException(printable(f"{result.failure}{done}")).show()
-        raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
+        _exit_with_failure(result)
     if form == "table" and not job.dry_run:
-        click.echo(printable(_summary(result, has_choice=bool(str(choice)))))
+        click.echo(printable(_summary(result, has_choice=has_choice)))
+
+
+def _search(
+    criteria: Criteria,
+    when: str,
+    until: str | None,
+    tables: Sequence[str],
+    kinds: Sequence[str],
+    columns: Sequence[str],
+) -> UndoSearch:
+    """Describe the search for the transactions to undo, given the options from which the `criteria` were made."""
+    from kingbus_node.jobs.recovery.undo.matches import UndoSearch
+
+    when = _as_typed("--time", when)
+    until = until and _as_typed("--until", until)
+    return UndoSearch(
+        criteria,
+        # Savepoints store a digest of this text, so its form must not change.
+        typed_options=json.dumps([when, until, sorted(tables), sorted(kinds), sorted(columns)]),
+        has_moving_range=until is None or is_relative(until) or is_relative(when),
+        names_ddl=ChangeKind.DDL in kinds,
+    )
+
+
+def _exit_with_failure(result: UndoResult) -> NoReturn:
+    """Show why the undo has stopped, and exit with the code for conflicts or for a refusal."""
+    from kingbus_node.jobs.recovery.undo.request import ConflictsError
+
+    has_conflicts = isinstance(result.failure, ConflictsError)
+    done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
+    click.ClickException(printable(Message(result.failure, done))).show()
+    raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
 
 
 def _as_typed(option: str, value: str) -> str:
@@ -188,6 +219,7 @@ def _check_selection(transactions: Sequence[str], when: str | None, until: str |
 
 
 def _fields(result: UndoResult) -> dict[str, object]:
+    """Return the fields of the command's JSON output."""
     from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 
     failure = result.failure
@@ -219,6 +251,7 @@ def _fields(result: UndoResult) -> dict[str, object]:
 
 
 def _summary(result: UndoResult, *, has_choice: bool) -> str:
+    """Return the line with which the command ends. `has_choice`: --type, --column or --keep-column has narrowed it."""
     outcome = _outcome(result, has_choice=has_choice)
     saved = f" The rows that were skipped are in {result.saved_to}." if result.saved_to else ""
     if has_choice and result.rows_undone_before:
@@ -230,6 +263,7 @@ def _summary(result: UndoResult, *, has_choice: bool) -> str:
 
 
 def _outcome(result: UndoResult, *, has_choice: bool) -> str:
+    """Return a sentence that says what was undone, or why nothing was."""
     if result.rows:
         batches = f", in {result.batches:,} transactions" if result.batches > 1 else ""
         return f"Undid {result.rows:,} row {'change' if result.rows == 1 else 'changes'} on {result.source}{batches}."

@@ -17,6 +17,7 @@ from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinition
 from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.selection import InseparableError
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import Suggestion, suggest
 
 _NAMED_TABLES: Final = 20
@@ -38,28 +39,51 @@ def with_advice(
     *,
     has_spare: bool,
 ) -> CannotUndoError:
-    """Add the command that gets the rows from a backup. `arguments`: those of the undo, as the user gave them."""
+    """Return the refusal as the user sees it, with a command that gets the rows back in another way if there is one.
+
+    `originals` are the transactions to undo, and `arguments` those of the undo as the user gave them.
+    """
     if not originals or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
-        return CannotUndoError(f"cannot undo: {refusal}", refusal.obstacle)
-    if isinstance(refusal, InseparableError):
+        advice = Message()
+    elif isinstance(refusal, InseparableError):
         command = suggest("binlogs undo", *arguments, "--whole-transactions")
-        advice = "If the other changes of these transactions were wrong too, undo them all"
-        return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
+        advice = Message("If the other changes of these transactions were wrong too, undo them all: ", command)
+    else:
+        advice = _advise_backup(refusal, originals, source, arguments, has_spare=has_spare)
+    return CannotUndoError("cannot undo", refusal.obstacle, cause=refusal, advice=advice)
+
+
+def _advise_backup(
+    refusal: CannotUndoError,
+    originals: Sequence[OriginalTransaction],
+    source: DbaSession,
+    arguments: Sequence[str],
+    *,
+    has_spare: bool,
+) -> Message:
+    """Suggest the same undo with --spare if that can work, and otherwise a restore of the tables."""
     tables = list(dict.fromkeys(table for original in originals for table in original.transaction.tables))
-    helps = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
-    helps = helps and not has_spare and all(spare_helps(original.transaction) for original in originals)
+    can_use_spare = not has_spare and _spare_overcomes(refusal, originals)
     with suppress(ServerError):  # which must not hide the refusal
         tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, originals)]))
-        present = filter(None, (read_table(source, table) for table in tables))
-        helps = helps and all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
-    if helps:
-        command = suggest("binlogs undo", *arguments, "--spare", "HOST:PORT")
-        where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
-        advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
-    else:
-        command = _restore(originals[0], tables)
-        advice = "To get the old rows from a backup, on a spare server"
-    return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
+        can_use_spare = can_use_spare and _are_innodb(source, tables)
+    if not can_use_spare:
+        return Message("To get the old rows from a backup, on a spare server: ", _restore(originals[0], tables))
+    where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
+    command = suggest("binlogs undo", *arguments, "--spare", "HOST:PORT")
+    return Message(f"To undo it{where} from a backup, with an empty server at HOST:PORT: ", command)
+
+
+def _spare_overcomes(refusal: CannotUndoError, originals: Sequence[OriginalTransaction]) -> bool:
+    """Return whether a spare server overcomes this refusal, and also that of each of the transactions."""
+    needs_backup = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
+    return needs_backup and all(spare_helps(original.transaction) for original in originals)
+
+
+def _are_innodb(source: DbaSession, names: Sequence[TableName]) -> bool:
+    """Return whether those of the tables that exist are all InnoDB base tables, which alone an undo can change."""
+    present = filter(None, (read_table(source, name) for name in names))
+    return all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
 
 
 def _cascaded_tables(source: DbaSession, originals: Sequence[OriginalTransaction]) -> list[TableName]:
@@ -76,9 +100,11 @@ def _cascaded_tables(source: DbaSession, originals: Sequence[OriginalTransaction
 
 
 def _restore(first: OriginalTransaction, tables: Sequence[TableName]) -> Suggestion:
-    """Return the command that restores the tables as they were before the transactions."""
-    if len(tables) > _NAMED_TABLES:
+    """Return the command that restores the tables as they were before the `first` of the transactions."""
+    if len(tables) > _NAMED_TABLES:  # name their whole databases instead
         tables = list(dict.fromkeys(table._replace(table=None) for table in tables))
-    options = [word for table in [*map(str, tables)] or ["DATABASE.TABLE"] for word in ("--table", table)]
-    target = "--before-gtid" if first.has_gtid else "--until-position"
-    return suggest("restore", "--into", "HOST:PORT", *options, target, first.name)
+    names = [str(table) for table in tables] or ["DATABASE.TABLE"]
+    options = [word for name in names for word in ("--table", name)]
+    if first.has_gtid:
+        return suggest("restore", "--into", "HOST:PORT", *options, "--before-gtid", first.name)
+    return suggest("restore", "--into", "HOST:PORT", *options, "--until-position", first.name)

@@ -33,17 +33,19 @@ def altered_tables(
             found = {table for table in tables if any(_covers(name, table, fold) for name in named)}
             if found and not changes_no_data(statement) and not _keeps_table(parser):
                 altered |= dict.fromkeys(found, _read_alter(parser, statement))
-        except (NotUnderstoodError, RecursionError):
+        except (NotUnderstoodError, RecursionError):  # then any table counts whose name is in the text
             if parser is None or parser.verb not in _DML:
                 altered |= {table: None for table in tables if str(table.table).lower() in text.lower()}
     return altered
 
 
 def _covers(name: TableName, table: TableName, fold: Callable[[str], str]) -> bool:
+    """Return whether a name in a statement means `table`. None in the name stands for any database or any table."""
     return all(part is None or fold(part) == fold(own or "") for part, own in zip(name, table, strict=True))
 
 
 def _keeps_table(parsed: ChangeParser) -> bool:
+    """Return whether DDL leaves an existing table's columns and rows as they are."""
     if parsed.kind in ("INDEX", "TRIGGER") or parsed.temporary:
         return True
     # MySQL logs it although the table exists.
@@ -51,7 +53,10 @@ def _keeps_table(parsed: ChangeParser) -> bool:
 
 
 def _read_alter(parsed: ChangeParser, statement: Statement) -> Alter | None:
+    """Return what an ALTER TABLE does to the columns. None for other DDL, and if it is not known to keep all rows."""
+    if (parsed.verb, parsed.kind) != ("ALTER", "TABLE"):
+        return None
     try:
-        return AlterParser(statement).read() if (parsed.verb, parsed.kind) == ("ALTER", "TABLE") else None
+        return AlterParser(statement).read()
     except NotUnderstoodError:
         return None

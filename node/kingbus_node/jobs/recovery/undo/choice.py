@@ -2,6 +2,9 @@
 
 An update is replaced by one that has changed only those columns. So what is not chosen looks like later work to the
 rest of the undo, and keys need no special case.
+
+A part is the changes of one transaction to one table. A scope is a set of bits that stand for its inserts, its deletes,
+and the updates of each column. Savepoints record the progress by scope, so one run can undo what another has left out.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.scan import Bools
 from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TableName, column_name
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import describe_counts
@@ -32,8 +35,11 @@ from kingbus_node.jobs.recovery.undo.original import StatementShape
 from kingbus_node.jobs.recovery.undo.records import DELETES, INSERTS, WHOLE, column_scope
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _ROWS_AT_ONCE: Final = 10_000
+_SCOPE_OF_ROWS: Final = {ChangeKind.INSERT: INSERTS, ChangeKind.DELETE: DELETES}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +56,7 @@ class Choice:
         return " ".join(sorted(f"{name} {value}" for name, values in options.items() for value in values))
 
     def undoes(self, table: TableName, column: str) -> bool:
+        """Return whether the updates of a column are to be undone."""
         is_named = not self.columns or any(pattern.matches(table, column) for pattern in self.columns)
         return is_named and not any(pattern.matches(table, column) for pattern in self.kept)
 
@@ -59,7 +66,9 @@ class Choice:
             return frozenset([ChangeKind.UPDATE])
         if part.selected is None:
             return frozenset(ChangeKind)
-        return part.selected[shape] if shape else frozenset(chain.from_iterable(part.selected.values()))
+        if shape:
+            return part.selected[shape]
+        return frozenset(chain.from_iterable(part.selected.values()))
 
     def select_transactions(self, mistake: Mistake) -> None:
         """Forget the transactions that cannot have changed a chosen column. Raises OperationError if none remains."""
@@ -73,52 +82,35 @@ class Choice:
         if not mistake.originals:
             raise OperationError(
                 f"the transactions have no change that matches {self}. The rows that a trigger has written count as "
-                "the type of the statement that fired it. See `kingbus binlogs search`"
+                "the type of the statement that fired it",
+                advice=Message("See ", suggest("binlogs search")),
             )
 
     def select_tables(self, server: Queries, mistake: Mistake) -> None:
         """Leave nothing to undo in the tables that have no chosen change, so that they cause no refusal. Raises
         OperationError for a name that matches no column, and ServerError.
         """
-        if not str(self):
+        if not str(self):  # there are no options
             return
         names = {part.table for part in mistake.parts}
         tables = {name: read_table(server, name) for name in names}
-
-        def tables_with(pattern: ColumnPattern) -> set[TableName]:
-            found = {
-                name
-                for name, table in tables.items()
-                if pattern.table.may_match(name)
-                and (not table or any(pattern.matches(name, one.name) and not one.formula for one in table.columns))
-            }
-            if not found:
-                raise OperationError(
-                    f"the changed tables ({list_some(sorted(map(str, names)))}) have no column {pattern}, or it is a "
-                    "generated column. Check the name. For a generated column, name the columns in its expression"
-                )
-            return found
-
-        named = {name for pattern in (*self.columns, *self.kept) for name in tables_with(pattern)}
+        named = {name for pattern in (*self.columns, *self.kept) for name in _tables_with(pattern, tables)}
         for part in mistake.parts:
-            counts = part.original.transaction.counts
-            kinds = self.kinds_in(part)
-            if part.rows_left and part.columns is not None:
-                self._check_difference(part, has_column=part.table in named)
-            if (self.columns and part.table not in named) or not any(counts[part.table, kind] for kind in kinds):
+            has_named_column = part.table in named
+            if has_named_column and part.rows_left:
+                _check_choice_of_columns(part)
+            if not self._has_chosen_change(part, has_named_column=has_named_column):
                 part.rows_left = 0
 
-    def _check_difference(self, part: TransactionPart, *, has_column: bool) -> None:
-        """Refuse to choose by what a spare server does not show. It has only the rows before and after."""
-        transaction = part.original.transaction
-        if has_column and part.may_split_updates:
-            raise transaction.cannot_undo(
-                Obstacle.STATEMENT,
-                f"may have updated rows of {part.table} that a spare server shows as deleted and inserted, because "
-                "they have another key or none. Leave out --column and --keep-column for that table",
-            )
+    def _has_chosen_change(self, part: TransactionPart, *, has_named_column: bool) -> bool:
+        """Return whether a part has a change of a chosen kind, in a table that --column does not rule out."""
+        if self.columns and not has_named_column:
+            return False
+        counts = part.original.transaction.counts
+        return any(counts[part.table, kind] for kind in self.kinds_in(part))
 
     def keeping(self, columns: Sequence[str]) -> Choice:
+        """Return this choice with --keep-column for some further columns."""
         return replace(self, kept=[*self.kept, *map(ColumnPattern.parse, columns)])
 
     @contextmanager
@@ -126,7 +118,8 @@ class Choice:
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], tick: Callable[[], None]
     ) -> Iterator[tuple[Mistake, int]]:
         """Yield the changes to undo, and how many further ones that are chosen were undone by runs with a choice."""
-        if not str(self) and not any(part.is_partly_undone or part.selected is not None for part in mistake.parts):
+        has_narrowed_part = any(part.is_partly_undone or part.selected is not None for part in mistake.parts)
+        if not str(self) and not has_narrowed_part:
             yield mistake, 0
             return
         with closing(ChosenChanges(mistake, self, tables)) as chosen:
@@ -157,6 +150,37 @@ class Choice:
             yield f"Updated rows keep their current values of {kept}. Inserts and deletes are still undone in full."
 
 
+def _tables_with(pattern: ColumnPattern, tables: Mapping[TableName, TableDefinition | None]) -> set[TableName]:
+    """Return the tables that have a matching column, or that are dropped and may have had one.
+
+    Generated columns do not count. Raises OperationError if there is no such table.
+    """
+    found = set()
+    for name, table in tables.items():
+        if not pattern.table.may_match(name):
+            continue
+        if not table or any(pattern.matches(name, column.name) and not column.formula for column in table.columns):
+            found.add(name)
+    if not found:
+        raise OperationError(
+            f"the changed tables ({list_some(sorted(map(str, tables)))}) have no column {pattern}, or it is a "
+            "generated column",
+            advice="Check the name. For a generated column, name the columns in its expression",
+        )
+    return found
+
+
+def _check_choice_of_columns(part: TransactionPart) -> None:
+    """Refuse to choose columns where a spare server, which has only the rows before and after, may hide updates."""
+    if part.may_split_updates:
+        raise part.original.transaction.cannot_undo(
+            Obstacle.STATEMENT,
+            f"may have updated rows of {part.table} that a spare server shows as deleted and inserted, because "
+            "they have another key or none",
+            advice="Leave out --column and --keep-column for that table",
+        )
+
+
 class _Columns(NamedTuple):
     """The columns of some updates, by position."""
 
@@ -165,10 +189,13 @@ class _Columns(NamedTuple):
 
 
 class ChosenChanges(Mistake):
-    """The chosen changes of a mistake that have yet to be undone. A piece keeps its `row`, and has a new step."""
+    """The chosen changes of a mistake that have yet to be undone, in a temporary file of their own. Call `fill` first.
+
+    The steps are numbered anew. But each change keeps its number within its part, because savepoints record those.
+    """
 
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
-        """Also tell the tables which columns are kept."""
+        """Set up the parts that record the progress of this choice, and tell the `tables` which columns are kept."""
         super().__init__()
         self.originals = whole.originals
         self.largest_row = whole.largest_row
@@ -178,24 +205,30 @@ class ChosenChanges(Mistake):
         self._tables_by_name = tables
         self._counts: Counter[tuple[TableName, ChangeKind]] = Counter()
         self._scopes: dict[tuple[TableName, tuple[int | None, ...]], dict[int, int]] = {}
-        self._offsets: list[int] = []
+        self._offsets: list[int] = []  # where the file has the pieces of each batch, newest first
         for table in tables.values():
             table.kept = frozenset(at for at in table.plain if not choice.undoes(table.name, table.fields[at].name))
-            table.is_narrowed, table.mixed = bool(table.kept), frozenset()
-        self._numbers: dict[tuple[TransactionPart, StatementShape | None], int] = {}
+            table.is_narrowed = bool(table.kept)
+            table.mixed = frozenset()
         self._parts: list[TransactionPart] = []
+        self._numbers: dict[tuple[TransactionPart, StatementShape | None], int] = {}  # indexes in `_parts`
         for part in whole.parts:
-            if not part.rows_left:
+            if part.rows_left:
+                self._add_part(part, choice)
+            else:
                 counts = part.original.transaction.counts
                 kinds = frozenset(ChangeKind) - choice.kinds_in(part)
                 self.left_out += Counter({(part.table, kind): counts[part.table, kind] for kind in sorted(kinds)})
-                continue
-            for shape in [share.shape for share in part.shares] if _differs_by_shape(part) else [None]:
-                scope = self._scope(part, choice.kinds_in(part, shape))
-                self._numbers[part, shape] = len(self._parts)
-                self._parts.append(
-                    TransactionPart(part.original, part.table, columns=part.columns, scope=scope, shape=shape)
-                )
+
+    def _add_part(self, part: TransactionPart, choice: Choice) -> None:
+        """Add an empty part for the chosen changes of `part`, or one for each shape if the choice differs by shape."""
+        shapes = [share.shape for share in part.shares] if _differs_by_shape(part) else [None]
+        for shape in shapes:
+            scope = self._scope(part, choice.kinds_in(part, shape))
+            self._numbers[part, shape] = len(self._parts)
+            self._parts.append(
+                TransactionPart(part.original, part.table, columns=part.columns, scope=scope, shape=shape)
+            )
 
     def _number(self, piece: Piece) -> int:
         """Return the index of the part that records the progress of a piece."""
@@ -203,6 +236,7 @@ class ChosenChanges(Mistake):
         return self._numbers[piece.part, _shape_of(piece)] if number is None else number
 
     def _scope(self, part: TransactionPart, kinds: frozenset[ChangeKind]) -> int:
+        """Return the scope that has these kinds of change, with the updates of only the chosen columns."""
         table = self._tables_by_name[part.table]
         if not table.kept and len(kinds) == len(ChangeKind):
             return WHOLE
@@ -220,13 +254,15 @@ class ChosenChanges(Mistake):
         return self._scopes[key]
 
     def fill(self, tick: Callable[[], None]) -> None:
-        """Go through the mistake once, and store the result."""
+        """Go through the whole mistake once, and write its chosen changes to the file."""
         for batch in self._complete.batches(_ROWS_AT_ONCE):
             records = []
             for piece in sorted(self._narrow(batch.pieces), key=attrgetter("step"), reverse=True):
-                (part, row, _, run), index = piece, self._number(piece)
+                part, row, _, run = piece
+                index = self._number(piece)
                 own = self._parts[index]
-                own.rows = own.rows_left = own.rows_left + run.rows
+                own.rows_left += run.rows
+                own.rows = own.rows_left
                 self._counts[part.table, run.kind] += run.rows
                 size = sum(sum(map(len, images)) for images in (run.before, run.after) if images)
                 number = self.maps.setdefault(run.table, len(self.maps))
@@ -243,6 +279,7 @@ class ChosenChanges(Mistake):
         return Counter(dict(reversed(self._counts.items())))
 
     def _pieces(self) -> Iterator[tuple[Piece, int]]:
+        """Yield the pieces that `fill` has stored, newest first, and about how many bytes each has."""
         maps = list(self.maps)
         step = self._counts.total()
         for offset in self._offsets:
@@ -253,27 +290,37 @@ class ChosenChanges(Mistake):
                 yield Piece(self._parts[part], row, step, run), size
 
     def _narrow(self, pieces: Sequence[Piece]) -> Iterator[Piece]:
+        """Yield the changes that are chosen and not yet undone, in any order. Count the others."""
         updates: dict[tuple[MappedTable, _Columns], list[Piece]] = defaultdict(list)
         for piece, done in chain.from_iterable(map(_split_by_progress, pieces)):
             scope = self._parts[self._number(piece)].scope
             kind = piece.run.kind
+            has_columns = bool(scope & ~(INSERTS | DELETES))
+            chosen_rows = scope & _SCOPE_OF_ROWS.get(kind, 0)  # nonzero for a chosen insert or delete
             if scope == WHOLE and not done:
                 yield piece
-            elif kind is ChangeKind.UPDATE and scope & ~(INSERTS | DELETES):
-                scopes = self._column_scopes(piece.part).items()
-                columns = _Columns(*(frozenset(at for at, own in scopes if own & some) for some in (scope, done)))
+            elif kind is ChangeKind.UPDATE and has_columns:
+                columns = _Columns(chosen=self._columns_in(piece.part, scope), done=self._columns_in(piece.part, done))
                 updates[piece.run.table, columns].append(piece)
-            elif chosen := scope & {ChangeKind.INSERT: INSERTS, ChangeKind.DELETE: DELETES}.get(kind, 0):
-                if chosen & done:
-                    self.undone_before += piece.run.rows
-                else:
-                    yield piece
+            elif chosen_rows & done:
+                self.undone_before += piece.run.rows
+            elif chosen_rows:
+                yield piece
             elif kind is not ChangeKind.UPDATE or piece.part.selected is not None:
                 self.left_out[piece.part.table, kind] += piece.run.rows
         for (_, columns), alike in updates.items():
             yield from self._narrow_updates(alike, columns)
 
+    def _columns_in(self, part: TransactionPart, scope: int) -> frozenset[int]:
+        """Return the present positions of the columns whose updates are in a scope."""
+        return frozenset(position for position, bit in self._column_scopes(part).items() if bit & scope)
+
     def _narrow_updates(self, pieces: Sequence[Piece], columns: _Columns) -> Iterator[Piece]:
+        """Yield updates of one table that change only the chosen columns, and leave out those with nothing to undo.
+
+        The new row of each is as earlier runs have left it, and the old row also has the old values of the chosen
+        columns.
+        """
         table = self._tables_by_name[pieces[0].part.table]
         table.is_narrowed |= bool(columns.done)
         updates = _Updates(table, pieces)
@@ -282,6 +329,7 @@ class ChosenChanges(Mistake):
         self.undone_before += int((updates.change(columns.chosen) & ~is_left).sum())
         if not is_left.any():
             return
+        # If only some changed inputs of a generated column or a CHECK are restored, no image has the right result.
         for _, inputs in table.formulas:
             if (is_left & updates.change(inputs & restored) & updates.change(inputs - restored)).any():
                 table.mixed |= inputs - restored
@@ -307,6 +355,7 @@ def _differs_by_shape(part: TransactionPart) -> bool:
 
 
 def _shape_of(piece: Piece) -> StatementShape:
+    """Return the shape of the statement that has made the changes of a piece."""
     statements = piece.part.statements
     return statements[bisect_right(statements, piece.row, key=itemgetter(0))][1]
 
@@ -325,7 +374,8 @@ def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     for start, end in pairwise([0, *sorted(cuts), rows]):
         done = 0
         for scope, left in records:
-            done |= scope if left <= piece.row + start else 0
+            if left <= piece.row + start:
+                done |= scope
         yield piece.take(start, end), done
 
 

@@ -44,10 +44,17 @@ class SourceColumns:
         self._history.cache_clear()
 
     def present(self, table: TableName, place: FilePosition) -> tuple[str, ...] | None:
+        """Return a table's present columns, or None if it may have been replaced since `place`."""
         names = self._present(table)
-        return None if self._has_gap or None in self._later(table, place) else names
+        if self._has_gap or None in self._later(table, place):
+            return None
+        return names
 
     def logged(self, table: TableMap, place: FilePosition) -> tuple[str, ...] | None:
+        """Return the present names of the columns in a row event at `place`, or None if they are not certain.
+
+        The source is asked only if the event has no names of its own, or a migration has followed it.
+        """
         if table.columns[0].name is not None and not any(self._later(table.name, place)):
             return tuple(column.name or "" for column in table.columns)
         if self.present(table.name, place) is None:
@@ -55,11 +62,13 @@ class SourceColumns:
         return self._logged(table, len(self._later(table.name, place)))
 
     def _watch(self, statement: Statement, _name: str, place: FilePosition) -> None:
+        """Keep a statement if it is DDL on a table that the search wants."""
         changes = changed_tables(statement)
         if any(kinds[0] is ChangeKind.DDL and self._criteria.wants_table(table) for table, kinds in changes):
             self._ddl[place] = statement
 
     def _later(self, table: TableName, place: FilePosition) -> list[Migration | None]:
+        """Return the DDL that may have changed a table's columns from `place` on. None stands for an unknown change."""
         return [migration for at, migration in self._history(table) if at.reaches(place)]
 
     def _find_history(self, table: TableName) -> list[tuple[FilePosition, Migration | None]]:
@@ -77,7 +86,10 @@ class SourceColumns:
         return None if definition is None else tuple(column.name for column in definition.columns)
 
     def _find_logged(self, table: TableMap, later: int) -> tuple[str, ...] | None:
-        """`later`: the number of migrations since. A column that they have dropped gets ''."""
+        """Name the columns of a table map by tracing the present ones back through the last `later` migrations.
+
+        A column that those have dropped gets ''. Return None if the result is not certain.
+        """
         history = self._history(table.name)
         migrations = [migration for _, migration in history[len(history) - later :] if migration]
         try:

@@ -32,8 +32,9 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
             return connections.enter_context(closing(context.login.connect(address)))
         except ServerError as error:
             raise OperationError(
-                f"--column needs the names of columns from the source. Check --defaults-file and --source: {error}",
+                "--column needs the names of columns from the source. Check --defaults-file and --source",
                 Reason.LOGIN,
+                cause=error,
             ) from error
 
     def run() -> Iterator[Match | Gap | Note]:

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.values import Value
-from kingbus_node.jobs.recovery.undo.ledger import ConflictKind, Ledger
-from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake
+from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger
+from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Piece, TransactionPart
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.files import whole_file
 
@@ -48,22 +48,35 @@ class SkippedChange(NamedTuple):
 def skipped_changes(
     batches: Iterable[Batch], ledger: Ledger, tables: Mapping[TableName, UndoTable]
 ) -> Iterator[SkippedChange]:
-    """Yield the skipped changes, newest first."""
+    """Yield the changes of the rows that have a conflict, newest first."""
     for batch in batches:
         skipped = ledger.skipped(batch.steps)
-        for piece in batch.pieces if skipped else ():
+        if not skipped:
+            continue
+        for piece in batch.pieces:
             table = tables[piece.part.table]
             for step in filter(skipped.__contains__, reversed(piece.steps)):
-                row = step - piece.step
-                conflict = skipped[step]
-                before, after = (
-                    table.decode(piece.run.table, images[row]) if images else None
-                    for images in (piece.run.before, piece.run.after)
-                )
-                key = {name: (after or before or {})[name] for name in table.names(table.key)}
-                names = piece.part.original.name, str(table.name)
-                cause = step == conflict.step
-                yield SkippedChange(*names, conflict.kind, key, conflict.detail, piece.row + row, cause, before, after)
+                yield _skipped_change(table, piece, step, skipped[step])
+
+
+def _skipped_change(table: UndoTable, piece: Piece, step: int, conflict: Conflict) -> SkippedChange:
+    """Decode the change with the number `step`, which is among those of `piece`."""
+    run = piece.run
+    row = step - piece.step
+    before = table.decode(run.table, run.before[row]) if run.before else None
+    after = table.decode(run.table, run.after[row]) if run.after else None
+    values = after or before or {}
+    return SkippedChange(
+        transaction=piece.part.original.name,
+        table=str(table.name),
+        kind=conflict.kind,
+        key={name: values[name] for name in table.names(table.key)},
+        detail=conflict.detail,
+        number=piece.row + row,
+        is_cause=step == conflict.step,
+        before=before,
+        after=after,
+    )
 
 
 def count_by_column(ledger: Ledger) -> dict[str, int]:
@@ -78,15 +91,11 @@ class ConflictFile:
     """The saved list. Its name depends only on what is to be undone, so a run that continues adds to it."""
 
     def __init__(self, directory: Path, mistake: Mistake, choice: str = "") -> None:
+        """Choose the file's name. `choice` has the options that narrow the mistake, in a fixed order."""
         subject = "".join(part.digest for part in mistake.parts) + choice
         digest = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:12]
         self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
-        self._left = {
-            (part.original.name, str(part.table)): min(
-                left for one in (part, *part.shares) for left in (one.rows_left, *one.rows_left_by_scope.values())
-            )
-            for part in mistake.parts
-        }
+        self._first_done = {(part.original.name, str(part.table)): _first_done(part) for part in mistake.parts}
 
     def save(self, changes: Iterable[SkippedChange]) -> None:
         """Write a private file with the changes that earlier runs have skipped, and with these. Raises OSError."""
@@ -95,9 +104,15 @@ class ConflictFile:
             file.writelines(json.dumps(change._asdict(), ensure_ascii=False).encode() + b"\n" for change in changes)
 
     def _earlier_lines(self) -> Iterator[bytes]:
+        """Yield the saved lines about changes that earlier runs have got past. This run judges the others anew."""
         with suppress(FileNotFoundError), self.path.open("rb") as file:
             for line in file:
                 with suppress(ValueError, LookupError, TypeError):  # not a line of ours
                     fields = json.loads(line)
-                    if fields["number"] >= self._left[fields["transaction"], fields["table"]]:
+                    if fields["number"] >= self._first_done[fields["transaction"], fields["table"]]:
                         yield line
+
+
+def _first_done(part: TransactionPart) -> int:
+    """Return the number of the oldest change that an earlier run has undone or skipped, with whatever options."""
+    return min(left for one in (part, *part.shares) for left in (one.rows_left, *one.rows_left_by_scope.values()))

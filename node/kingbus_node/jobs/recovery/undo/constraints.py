@@ -1,5 +1,8 @@
 """The unique and foreign keys that an undo must keep, and the server's counts of their values.
 
+Each key is a numbered rule. A move is the effect of one undone change on one value of a key: a row gets that value, or
+loses it. The holders of a value are the rows that have it in a unique key or as parents, and its children refer to it.
+
 A unique key on an expression, a prefix or a hash is found to be taken only when the server rejects a row.
 """
 
@@ -40,16 +43,28 @@ class KeyEnd(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Key:
+    """The means to count the rows that have a value of one key.
+
+    :ivar children: None for a unique key
+    :ivar weights: for each column, the SQL that makes equal strings the same, with {} for one; '' if it needs none
+    :ivar has_dependent_steps: one change may need another, so the ledger needs also the moves that look harmless
+    """
+
     holders: RowLookup
     children: RowLookup | None
-    weights: Sequence[str]  # for each column, the SQL that makes equal strings the same, with {} for one; or ''
-    has_dependent_steps: bool  # steps may depend on one another, so the ledger needs also the moves that look harmless
+    weights: Sequence[str]
+    has_dependent_steps: bool
 
 
 class Constraints:
-    """The keys of the tables in a mistake. Methods raise ServerError and OperationError."""
+    """The keys of the tables in a mistake. Methods raise ServerError and OperationError.
+
+    :ivar rules: the keys, unique ones first. A key's number is its index here
+    :ivar ends: for each table, the keys in which it takes part
+    """
 
     def __init__(self, session: DbaSession, mistake: Mistake, tables: Mapping[TableName, UndoTable]) -> None:
+        """Add the unique keys of the tables in which the undo inserts or updates rows. Deleting a row breaks none."""
         self.rules: list[KeyRule] = []
         self.ends: dict[TableName, list[KeyEnd]] = {name: [] for name in tables}
         self._session = session
@@ -73,6 +88,7 @@ class Constraints:
 
     def add_foreign_key(self, key: ForeignKey, parent: UndoTable | None, child: UndoTable | None) -> None:
         """Add a key, given those of its two tables that are in the mistake."""
+        # The kinds are the mistake's. Undoing only deletes removes no parent, and undoing only inserts adds no child.
         may_lose_parent = parent is not None and self._kinds[parent.name] != {ChangeKind.DELETE}
         may_gain_child = child is not None and self._kinds[child.name] != {ChangeKind.INSERT}
         if not may_lose_parent and not may_gain_child:
@@ -86,15 +102,15 @@ class Constraints:
                     Obstacle.GENERATED_COLUMN,
                 )
             self.ends[table.name].append(KeyEnd(len(self.rules), role, _positions(fields)))
-        table, fields, _ = known[0]
-        holders, children = (
-            RowLookup(name, [field._replace(name=column) for field, column in zip(fields, columns, strict=True)])
-            for name, columns in ((key.parent, key.referenced), (key.child, key.columns))
-        )
+        table, fields, _ = known[0]  # both ends have the same types, so either will do for both
+        holders = RowLookup(key.parent, _renamed(fields, key.referenced))
+        children = RowLookup(key.child, _renamed(fields, key.columns))
         self.rules.append(KeyRule(f"{key.name} of {key.child}", is_foreign=True))
-        self._keys.append(_Key(holders, children, self._weights(table, fields), len(known) == len(ends)))
+        undoes_both_tables = parent is not None and child is not None
+        self._keys.append(_Key(holders, children, self._weights(table, fields), undoes_both_tables))
 
     def _weights(self, table: UndoTable, fields: Sequence[Field]) -> list[str]:
+        """Return for each column the SQL that gives a string's weight in its collation; '' if it has no text."""
         weights = []
         for field in fields:
             column = table.matched.definition.columns[field.position]
@@ -109,28 +125,44 @@ class Constraints:
     def enter(self, ledger: Ledger, rule: int, moves: Mapping[Role, Sequence[KeyMove]], *, lock: bool) -> None:
         """Enter the moves on one key that can matter, and the server's counts of their values."""
         key = self._keys[rule]
-        holding, referring = moves.get(Role.HOLDER, ()), moves.get(Role.CHILD, ())
+        holding = moves.get(Role.HOLDER, ())
+        referring = moves.get(Role.CHILD, ())
         # A parent is locked before its children are counted: a new child must lock it too, through the same index.
-        wanted = [move[0] for move in holding if key.children is not None or move[3] > 0]
-        holders = self._count(key.holders, wanted, FOR_UPDATE if lock else "")
-        holders |= self._count(key.holders, {move[0] for move in referring}, FOR_SHARE if lock else "")
-        children: Counter[Forms] = Counter()
-        if key.children is not None:
-            leaving = [
-                move[0] for move in holding if move[3] < 0 or not key.has_dependent_steps
-            ]  # or may be coming back
-            children = self._count(key.children, leaving, FOR_SHARE if lock else "")
+        holders = self._count_holders(key, holding, referring, lock=lock)
+        children = self._count_children(key, holding, lock=lock)
         if not key.has_dependent_steps:
+            # Only the server's rows can be in the way: a missing parent, a row with a unique value, or a child.
             referring = [move for move in referring if move[0] not in holders]
-            holding = holding if (holders if key.children is None else children) else ()
+            rows_in_the_way = holders if key.children is None else children
+            if not rows_in_the_way:
+                holding = ()
             if not referring and not holding:
                 return
-        values = self._values(key, {*holders, *children, *(move[0] for move in (*holding, *referring))})
+        values = self._values(key, {*holders, *children, *(forms for forms, _, _, _ in (*holding, *referring))})
         for role, counts, own in ((Role.HOLDER, holders, holding), (Role.CHILD, children, referring)):
             ledger.add_counts(rule, role, {values[forms]: rows for forms, rows in counts.items()})
             ledger.add_moves(rule, role, ((values[forms], step, chain, delta) for forms, step, chain, delta in own))
 
+    def _count_holders(
+        self, key: _Key, holding: Sequence[KeyMove], referring: Sequence[KeyMove], *, lock: bool
+    ) -> Counter[Forms]:
+        """Count the server's rows that hold the values of some moves. Giving up a unique value needs no count."""
+        held = [forms for forms, _, _, delta in holding if key.children is not None or delta > 0]
+        holders = self._count(key.holders, held, FOR_UPDATE if lock else "")
+        referred = {forms for forms, _, _, _ in referring}
+        holders |= self._count(key.holders, referred, FOR_SHARE if lock else "")
+        return holders
+
+    def _count_children(self, key: _Key, holding: Sequence[KeyMove], *, lock: bool) -> Counter[Forms]:
+        """Count the server's rows that refer to the values that parents lose. A unique key has no children."""
+        if key.children is None:
+            return Counter()
+        # Without dependent steps, `enter` drops the moves if there are no children, so also count for returning values.
+        values = [forms for forms, _, _, delta in holding if delta < 0 or not key.has_dependent_steps]
+        return self._count(key.children, values, FOR_SHARE if lock else "")
+
     def _count(self, lookup: RowLookup, keys: Collection[Forms], lock: str) -> Counter[Forms]:
+        """Return how many rows have each of some values. `lock` is the query's locking clause, or ''."""
         try:
             return lookup.count(self._session, keys, lock)
         except QueryError as error:
@@ -144,12 +176,16 @@ class Constraints:
             return {forms: ",".join(forms) for forms in keys}
         columns: list[Callable[[str], str]] = []
         for number, (field, weight) in enumerate(zip(key.holders.key, key.weights, strict=True)):
-            strings = list({forms[number] for forms in keys}) if weight else []
+            if not weight:
+                columns.append(str)  # the form itself
+                continue
+            strings = list({forms[number] for forms in keys})
             weighed = self._select(weight.format(field.literal(form)) for form in strings)
-            columns.append(dict(zip(strings, weighed, strict=True)).__getitem__ if weight else str)
+            columns.append(dict(zip(strings, weighed, strict=True)).__getitem__)
         return {forms: ",".join(column(form) for column, form in zip(columns, forms, strict=True)) for forms in keys}
 
     def _select(self, expressions: Iterable[str]) -> list[str]:
+        """Have the server compute many expressions, whose values contain no comma, in a few queries."""
         queries = (f"SELECT CONCAT_WS(',', {', '.join(some)})" for some in in_groups(expressions, _WEIGHTS_PER_QUERY))
         return [value for query in queries for value in self._session.value(query).split(",")]
 
@@ -158,6 +194,10 @@ def _fields(table: UndoTable, columns: Sequence[str]) -> list[Field]:
     """Return the columns with these names in lower case; none if the events lack one of them."""
     named = {field.name.lower(): field for field in table.fields.values()}
     return [named[column] for column in columns] if named.keys() >= set(columns) else []
+
+
+def _renamed(fields: Sequence[Field], names: Sequence[str]) -> list[Field]:
+    return [field._replace(name=name) for field, name in zip(fields, names, strict=True)]
 
 
 def _positions(fields: Iterable[Field]) -> list[int]:

@@ -33,7 +33,10 @@ def accept_definitions(session: DbaSession) -> None:
 
 
 def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -> None:
-    """Run a statement after its `settings`. `purpose` completes "cannot". Raises OperationError and ServerError."""
+    """Run a statement after its `settings`, and try again while a transaction holds its table's metadata lock.
+
+    `purpose` follows "cannot" in an error. A dry run only shows the statements. Raises OperationError and ServerError.
+    """
     if session.observer.dry_run:
         session.run(SQL_SESSION, *settings, statement.encode(errors="surrogateescape").decode(errors="replace"))
         return
@@ -46,9 +49,8 @@ def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -
             return
         except (QueryError, Refused) as error:
             if error.code not in (ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK):
-                raise OperationError(
-                    f"cannot {purpose}: {error}. Remove the cause, and run the command again"
-                ) from error
+                advice = "Remove the cause, and run the command again"
+                raise OperationError(f"cannot {purpose}", cause=error, advice=advice) from error
         finally:
             session.run(
                 f"SET NAMES utf8mb4, collation_connection = {collation}, lock_wait_timeout = {wait}", SQL_SESSION

@@ -1,8 +1,13 @@
-"""Tell from the log which dropped tables are back, and which DDL belongs to the mistake or its undo. No I/O."""
+"""Tell from the log which dropped tables are back, and which DDL belongs to the mistake or its undo. No I/O.
+
+An undo fills a dropped table under a staging name, and then renames it. Only that RENAME counts: the next run drops a
+staging table that an interrupted run has left, and starts over.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
 
 from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.table_names import ChangeKind, TableName
@@ -12,18 +17,31 @@ from kingbus_node.jobs.recovery.undo.mistake import Mistake, TransactionPart, pa
 from kingbus_node.jobs.recovery.undo.records import WHOLE, ProgressRecord
 
 
+class _State(Enum):
+    """The state of a table that the mistake drops or empties, at the place up to which the log has been read."""
+
+    INTACT = auto()  # the DROP or TRUNCATE has not been read yet
+    LOST = auto()
+    RESTORED = auto()  # an earlier run has given its staging table the old name
+
+
 class DroppedTableHistory:
-    """The state of a mistake's lost tables, as far as the log has been read."""
+    """Follows a mistake's lost tables through the log. Give `explains` every statement, in order.
+
+    :ivar restoring_transactions: the RENAME transactions with which earlier runs have brought tables back
+    """
 
     def __init__(self, mistake: Mistake, fold: Callable[[str], str]) -> None:
-        self.returned: dict[LostTable, str] = {}  # with the transaction that renamed it
-        self._lost = mistake.lost
+        """Begin before the mistake. `fold` returns the name of a database or a table as the source compares it."""
+        self.restoring_transactions: set[str] = set()
         self._fold = fold
-        self._own = {lost.original.name for lost in self._lost}
-        self._passed: set[str] = set()  # those of them that have been read
-        self._dropped = {lost.name: lost for lost in self._lost if lost.removal.drops}
+        self._states = dict.fromkeys(mistake.lost, _State.INTACT)
+        self._lost_by: dict[str, list[LostTable]] = {}  # by the transaction with the DROP or TRUNCATE
+        for lost in mistake.lost:
+            self._lost_by.setdefault(lost.original.name, []).append(lost)
+        self._dropped = {lost.name: lost for lost in mistake.lost if lost.removal.drops}
         self._tables = {part.table for part in mistake.parts} | set(self._dropped)
-        self._staged_parts = {
+        self._staged_parts = {  # by the digest that they have in savepoints while they go to a staging table
             part_digest(part.original.name, self._dropped[part.table].staging): part
             for part in mistake.parts
             if part.table in self._dropped
@@ -33,13 +51,23 @@ class DroppedTableHistory:
     @property
     def pending(self) -> list[LostTable]:
         """The tables that no earlier run has finished."""
-        parts = ((lost, lost.original.parts.get(lost.name)) for lost in self._lost if lost not in self.returned)
-        return [lost for lost, part in parts if part is None or part.rows_left]
+        pending = []
+        for lost, state in self._states.items():
+            part = lost.original.parts.get(lost.name)  # None if the table had no rows
+            if state is not _State.RESTORED and (part is None or part.rows_left):
+                pending.append(lost)
+        return pending
 
     def explains(self, statement: Statement, transaction: str) -> bool:
-        """Take account of a statement, and return whether it is no later alteration of the mistake's tables."""
-        if transaction in self._own:
-            self._passed.add(transaction)
+        """Take account of a statement, and return whether it is DDL that does not stand in the way of the undo.
+
+        That is the mistake's own DROP or TRUNCATE, the DDL of an earlier undo, and DDL on a new table that has taken
+        the name of a dropped one. The caller has to judge any other statement.
+        """
+        if transaction in self._lost_by:
+            for lost in self._lost_by[transaction]:
+                if self._states[lost] is _State.INTACT:
+                    self._states[lost] = _State.LOST
             return True
         if not self._dropped:
             return False
@@ -47,32 +75,49 @@ class DroppedTableHistory:
             if record.scope == WHOLE and record.digest in self._staged_parts:
                 self._written.add(self._staged_parts[record.digest])
             return False
+        return self._explains_ddl(statement, transaction)
+
+    def _explains_ddl(self, statement: Statement, transaction: str) -> bool:
+        """Follow DDL on the staging tables, and return whether a statement is harmless DDL, as in `explains`."""
         named = [table for table, kinds in changed_tables(statement) if kinds[0] is ChangeKind.DDL]
         removal = read_removal(statement)
-        hit = {table for table in self._tables if self._names(named, table)}
-        staged = [lost for lost in self._dropped.values() if self._names(named, lost.staging)]
-        for lost in staged:
-            written = {part for part in self._written if part.table == lost.name}
-            if removal is not None:
-                self._written -= written
-            elif lost.name in hit:
-                self.returned[lost] = transaction
-                for part in filter(None, (*written, lost.original.parts.get(lost.name))):
-                    part.rows_left = 0
-        if staged and removal is None:
+        named_tables = {table for table in self._tables if self._is_among(table, named)}
+        with_named_staging = [lost for lost in self._dropped.values() if self._is_among(lost.staging, named)]
+        if removal is None and with_named_staging:
+            for lost in with_named_staging:
+                if lost.name in named_tables:  # only the RENAME names both
+                    self._mark_restored(lost, transaction)
             return True
+        for lost in with_named_staging:  # the staging table is removed, and its rows with it
+            self._written -= self._written_to(lost)
+        if removal is not None and not removal.drops:
+            return False
         # A new table of the same name is judged by its present columns.
-        return bool(hit) and (removal is None or removal.drops) and all(map(self._is_gone, hit))
+        return bool(named_tables) and all(map(self._is_gone, named_tables))
+
+    def _written_to(self, lost: LostTable) -> set[TransactionPart]:
+        """Return the parts that an earlier run has undone in the staging table of a dropped table."""
+        return {part for part in self._written if part.table == lost.name}
+
+    def _mark_restored(self, lost: LostTable, transaction: str) -> None:
+        """Count a dropped table as back, with its rows and the other changes that were undone in its staging table."""
+        self._states[lost] = _State.RESTORED
+        self.restoring_transactions.add(transaction)
+        for part in self._written_to(lost):
+            part.rows_left = 0
+        if (dropped_rows := lost.original.parts.get(lost.name)) is not None:
+            dropped_rows.rows_left = 0
 
     def _is_gone(self, table: TableName) -> bool:
         """Return whether a table has been dropped at this place in the log, and none of its rows are back."""
         lost = self._dropped.get(table)
-        if lost is None or lost in self.returned or lost.original.name not in self._passed:
+        if lost is None or self._states[lost] is not _State.LOST:
             return False
         part = lost.original.parts.get(table)
         return part is None or (part.rows_left == part.rows and not part.rows_left_by_scope)
 
-    def _names(self, names: list[TableName], table: TableName) -> bool:
+    def _is_among(self, table: TableName, names: Sequence[TableName]) -> bool:
+        """Return whether a table is one of `names`. In those, None stands for any database or any table."""
         return any(
             all(one is None or self._fold(one) == self._fold(str(own)) for one, own in zip(name, table, strict=True))
             for name in names

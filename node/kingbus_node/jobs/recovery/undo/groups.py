@@ -24,7 +24,7 @@ class Images:
         self._forms: dict[int, list[str]] = {}
 
     def forms(self, positions: Iterable[int]) -> list[Forms]:
-        """Return some columns of each row."""
+        """Return some columns of each row, as the texts by which values are compared. Each column is cached."""
         return list(zip(*map(self._column, positions), strict=True))
 
     def _column(self, position: int) -> list[str]:
@@ -42,6 +42,10 @@ class Group:
         self.run = run
         self.before = Images(table, run.table, run.before) if run.before else None
         self.after = Images(table, run.table, run.after) if run.after else None
+
+    @property
+    def is_update(self) -> bool:
+        return self.before is not None and self.after is not None
 
     @cached_property
     def changed(self) -> frozenset[int]:
@@ -66,8 +70,10 @@ class Group:
         """Return the changes with these indexes, which ascend."""
         if len(rows) == len(self.steps):
             return self
-        before, after = (images and [images[row] for row in rows] for images in (self.run.before, self.run.after))
-        return Group(self.table, [self.steps[row] for row in rows], RowRun(self.run.table, before, after))
+        run = self.run
+        before = run.before and [run.before[row] for row in rows]
+        after = run.after and [run.after[row] for row in rows]
+        return Group(self.table, [self.steps[row] for row in rows], RowRun(run.table, before, after))
 
 
 def group_pieces(pieces: Sequence[Piece], tables: Mapping[TableName, UndoTable]) -> list[Group]:

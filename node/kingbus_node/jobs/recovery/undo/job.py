@@ -8,7 +8,7 @@ from contextlib import closing
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
+from kingbus_node.binlog.wanted import WantedRanges, WantedSet
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -18,10 +18,13 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+from kingbus_node.jobs.recovery.undo.matches import UndoSearch
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest, UndoResult
-from kingbus_node.jobs.recovery.undo.run import UndoRun
+from kingbus_node.jobs.recovery.undo.run import NamedTransactions, UndoRun
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.gtid_text import normalize_gtids
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 class TransactionNameError(OperationError):
@@ -34,29 +37,33 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     """
     login = context.login
     cluster = read_cluster(context.client)
-    gtids, places = (WantedSet(""), []) if request.search else _parse(request.transactions, cluster.flavor)
+    wanted: NamedTransactions | UndoSearch
+    if isinstance(request.transactions, UndoSearch):
+        wanted = request.transactions
+    else:
+        wanted = _parse(request.transactions, cluster.flavor)
     with closing(_log_in(login, request.source or cluster.source, context.observer)) as session:
         undo = UndoRun(context, request, session, cluster)
         try:
-            undo.run(gtids, places)
+            undo.run(wanted)
         except (CannotUndoError, ConflictsError) as error:
             undo.result.failure = error
     return undo.result
 
 
-def _parse(transactions: Sequence[str], flavor: Flavor) -> tuple[WantedGtids, list[FilePosition]]:
+def _parse(transactions: Sequence[str], flavor: Flavor) -> NamedTransactions:
+    """Sort the user's names for transactions into GTIDs and binlog positions. Raises TransactionNameError."""
     items = normalize_gtids(",".join(map(normalize_gtids, transactions))).split(",")
     places = [place for item in items if (place := FilePosition.match(item))]
     gtids = ",".join(item for item in items if not FilePosition.match(item))
     try:
         wanted = WantedRanges(gtids) if gtids and flavor is Flavor.MARIADB else WantedSet(gtids)
     except BinlogError as error:
-        raise TransactionNameError(
-            f"{error}. Give {flavor.value} GTIDs or FILE:POSITION, as `kingbus binlogs search` shows them"
-        ) from error
+        advice = Message(f"Give {flavor.value} GTIDs or FILE:POSITION, as ", suggest("binlogs search"), " shows them")
+        raise TransactionNameError(Message(error), advice=advice) from error
     if not places and not str(wanted):
         raise TransactionNameError("expected at least one GTID or FILE:POSITION")
-    return wanted, places
+    return NamedTransactions(wanted, places)
 
 
 def _log_in(login: Login, address: Address, observer: Observer) -> DbaSession:
@@ -64,6 +71,5 @@ def _log_in(login: Login, address: Address, observer: Observer) -> DbaSession:
         try:
             return DbaSession(login, address, observer, job=Job.UNDO)
         except Disconnected as error:
-            raise OperationError(
-                f"{error}. If this machine reaches the source at another address, give that with --source", Reason.LOGIN
-            ) from error
+            advice = "If this machine reaches the source at another address, give that with --source"
+            raise OperationError(Message(error), Reason.LOGIN, advice=advice) from error

@@ -25,6 +25,7 @@ def may_have_new_keys(
     """Return whether a transaction from `since` on, other than the `ignored`, may have updated a key of the table.
     Raises ServerError and the errors of the binlogs.
     """
+    # A key also changes with the inputs of its generated columns, and with the columns of its parents.
     inputs = [at for position, sources in table.formulas if position in table.key for at in sources]
     columns = _with_parents(source, table.name, table.names({*table.key, *inputs}))
     patterns = [ColumnPattern.parse(column_name(*column)) for column in columns]
@@ -33,7 +34,7 @@ def may_have_new_keys(
     assignment = re.compile(
         rf"(\bSET\b|\bUPDATE\b|,|\*/|\n)\s*([\w$`\"]+\.)*[`\"]?({spelt})[`\"]?\s*:?=", re.IGNORECASE
     )
-    assigning: set[str] = set()
+    assigning: set[str] = set()  # the transactions with a statement that may assign one of the columns
 
     def watch(statement: Statement, name: str, _place: FilePosition) -> None:
         updated = (one for one, kinds in changed_tables(statement) if ChangeKind.UPDATE in kinds)
@@ -45,7 +46,7 @@ def may_have_new_keys(
     names.read_ddl(log.read_from(since.start, since.committed), source.tick)
     search = Search(criteria, columns=ColumnFilter(patterns, names), watch=watch, tick=source.tick)
     for found in search.run(log.read_from(since.start, since.committed)):
-        if isinstance(found, Gap):
+        if isinstance(found, Gap):  # which may hide such an update
             return True
         if isinstance(found, Match) and found.name not in ignored:
             has_rows = any(change.statement is None or change.columns for change in found.changes)
@@ -61,5 +62,6 @@ def _with_parents(source: DbaSession, table: TableName, names: Sequence[str]) ->
         for key in read_foreign_keys(source, [child], may_list=source.grants.has("PROCESS")):
             if key.child == child and key.on_update and name in key.columns:
                 parent = key.parent, key.referenced[key.columns.index(name)]
-                columns += [] if parent in columns else [parent]
+                if parent not in columns:
+                    columns.append(parent)
     return columns

@@ -1,5 +1,7 @@
 """Decide which rows cannot be undone, from what their steps would do to unique and foreign keys.
 
+A step is one change of one row. Steps are numbered in the order of the log, and are undone from the highest down.
+
 1. The steps of one row form a chain, which is named by its newest step. A chain is undone whole, or skipped whole.
 2. A step that gives a row a key's value, or takes it away, is a move of +1 or -1 on that value. The row holds the
    value, in a unique key or as a parent, or it refers to it as a child. The moves start from the server's counts.
@@ -48,6 +50,8 @@ class Needless(IntEnum):
 
 
 class ConflictKind(StrEnum):
+    """The reasons why a row cannot be undone. Their values appear in JSON."""
+
     CHANGED = auto()  # a column that the undo would overwrite has been changed again
     ROW_GONE = auto()
     KEY_EXISTS = auto()
@@ -57,6 +61,8 @@ class ConflictKind(StrEnum):
 
 
 class Conflict(NamedTuple):
+    """The reason why a chain is skipped."""
+
     chain: int
     step: int  # the one that cannot be undone
     kind: ConflictKind
@@ -65,8 +71,10 @@ class Conflict(NamedTuple):
 
 
 class Role(IntEnum):
-    HOLDER = 0
-    CHILD = 1
+    """The way in which a row takes part in a key. The ledger's SQL uses these numbers."""
+
+    HOLDER = 0  # it has the value in a unique key, or as the parent of a foreign key
+    CHILD = 1  # it refers to the value
 
 
 class KeyRule(NamedTuple):
@@ -77,6 +85,8 @@ class KeyRule(NamedTuple):
 
 
 class _Move(NamedTuple):
+    """A step that gives a row one value of a key (`delta` is +1), or takes it away (-1)."""
+
     role: int
     step: int
     chain: int
@@ -96,6 +106,7 @@ class Ledger:
         self._db.close()
 
     def link(self, step: int, chain: int) -> None:
+        """Enter that a step belongs to the chain of a newer one. A step without a link begins its own chain."""
         self._db.execute("INSERT INTO links VALUES (?, ?)", (step, chain))
 
     def add_moves(self, rule: int, role: Role, moves: Iterable[tuple[str, int, int, int]]) -> None:
@@ -129,6 +140,7 @@ class Ledger:
         self._db.execute("INSERT INTO rewritten VALUES (?, ?)", (step, json.dumps(list(positions))))
 
     def rewritten(self, steps: range) -> dict[int, frozenset[int]]:
+        """Return the columns that `add_rewritten` has noted for some of `steps`, by step."""
         rows = self._db.execute("SELECT * FROM rewritten WHERE step >= ? AND step < ?", (steps.start, steps.stop))
         return {step: frozenset(json.loads(positions)) for step, positions in rows}
 
@@ -155,7 +167,7 @@ class Ledger:
         return step if found is None else int(found[0])
 
     def store_tracks(self, tracks: Iterable[tuple[str, bytes]]) -> None:
-        """Keep a survey's notes that do not fit into its memory."""
+        """Keep the states of keys that a `RowCheck` has no room for in memory."""
         self._db.executemany("REPLACE INTO tracks VALUES (?, ?)", tracks)
 
     def stored_track(self, name: str) -> bytes | None:
@@ -189,11 +201,12 @@ class Ledger:
         self._db.execute("INSERT OR IGNORE INTO conflicts SELECT * FROM suspects")
         self._db.execute("CREATE INDEX by_value ON moves (rule, value)")
         self._db.execute("CREATE INDEX by_chain ON moves (chain)")
+        # Most values cannot break their key in any order of the moves. Only the others are judged one by one.
         for number, rule in enumerate(self._rules):
             if rule.is_foreign:
-                doubtful = f"{_HOLDERS} + SUM(delta * (role = 0)) <= 0"
+                doubtful = f"{_HOLDERS} + SUM(delta * (role = 0)) <= 0"  # no parent has it in the end
             else:
-                doubtful = f"{_HOLDERS} + SUM(delta > 0) > 1"
+                doubtful = f"{_HOLDERS} + SUM(delta > 0) > 1"  # two rows may have it at once
             self._db.execute(
                 f"INSERT INTO doubts SELECT rule, value FROM moves m WHERE rule = ? GROUP BY value HAVING {doubtful}",
                 (number,),
@@ -202,7 +215,10 @@ class Ledger:
         return self.settle(plan, pending)
 
     def settle(self, plan: Ledger | None = None, pending: int = 0) -> Iterator[None]:
-        """Judge the values that are in doubt, unique ones first. Yield after each."""
+        """Judge the values that are in doubt, unique ones first, until no further chain is skipped. Yield after each.
+
+        `plan` and `pending` are as in `judge`.
+        """
         while doubt := self._db.execute("SELECT rule, value FROM doubts ORDER BY rule, value LIMIT 1").fetchone():
             self._db.execute("DELETE FROM doubts WHERE rule = ? AND value = ?", doubt)
             rule = self._rules[doubt[0]]
@@ -211,7 +227,8 @@ class Ledger:
                 dict(self._db.execute("SELECT role, rows FROM counts WHERE rule = ? AND value = ?", doubt))
             )
             if rule.is_foreign:
-                found = _broken_references(moves, counts, [] if plan is None else plan.moves(*doubt), pending)
+                planned = [] if plan is None else plan.moves(*doubt)
+                found = _broken_references(moves, counts, planned, pending)
             else:
                 found = _duplicates(moves, counts[Role.HOLDER])
             for move, kind in found:
@@ -229,9 +246,12 @@ class Ledger:
 
 
 def _duplicates(moves: Sequence[_Move], holders: int) -> list[tuple[_Move, ConflictKind]]:
+    """Return the first move that would give a unique value to a second row, if any. `holders` rows have it now."""
     for move in moves:
-        holders += 0 if move.is_skipped else move.delta
-        if holders > 1 and move.delta > 0 and not move.is_skipped:
+        if move.is_skipped:
+            continue
+        holders += move.delta
+        if holders > 1 and move.delta > 0:
             return [(move, ConflictKind.KEY_EXISTS)]  # skipping it puts the value in doubt again
     return []
 
@@ -239,30 +259,43 @@ def _duplicates(moves: Sequence[_Move], holders: int) -> list[tuple[_Move, Confl
 def _broken_references(
     moves: Sequence[_Move], counts: Counter[int], planned: Sequence[_Move], pending: int
 ) -> list[tuple[_Move, ConflictKind]]:
+    """Return the moves on one value of a foreign key that would leave children without their parent.
+
+    `counts` has the server's numbers of rows with the value, by role. If `moves` are those of one batch, `planned` has
+    those of the whole plan. Its steps below `pending` follow later, and count only where they help.
+    """
     later = [move for move in planned if move.step < pending]
     parents = counts[Role.HOLDER] + _total(moves, Role.HOLDER) + max(0, _total(later, Role.HOLDER))
     children = counts[Role.CHILD] + _total(moves, Role.CHILD) + min(0, _total(later, Role.CHILD))
-    leaving = [move for move in _net(moves, Role.HOLDER) if move.delta < 0 and not move.is_skipped]
+    parent_moves = _net(moves, Role.HOLDER)
+    leaving = [move for move in parent_moves if move.delta < 0 and not move.is_skipped]
     if parents <= 0 and leaving and children > 0:
         return [(move, ConflictKind.HAS_CHILDREN) for move in leaving]
     # If the parent cannot come back because its key is taken, the row with that key is not the children's parent.
-    if parents <= 0 or any(move.delta > 0 and move.is_skipped for move in _net(moves, Role.HOLDER)):
-        leaving_later = {move.chain for move in _net(later, Role.CHILD) if move.delta < 0}
-        passing = {move.step for move in planned if move.chain in leaving_later}
-        arriving = (move for move in _net(moves, Role.CHILD) if move.delta > 0 and not move.is_skipped)
-        return [(move, ConflictKind.PARENT_GONE) for move in arriving if move.step not in passing]
+    is_parent_skipped = any(move.delta > 0 and move.is_skipped for move in parent_moves)
+    if parents <= 0 or is_parent_skipped:
+        return [(move, ConflictKind.PARENT_GONE) for move in _staying_children(moves, planned, later)]
     return []
 
 
+def _staying_children(moves: Sequence[_Move], planned: Sequence[_Move], later: Sequence[_Move]) -> list[_Move]:
+    """Return the moves that make a row refer to a value, unless a `later` move of the plan ends that again."""
+    leaving_chains = {move.chain for move in _net(later, Role.CHILD) if move.delta < 0}
+    passing_steps = {move.step for move in planned if move.chain in leaving_chains}
+    arriving = (move for move in _net(moves, Role.CHILD) if move.delta > 0 and not move.is_skipped)
+    return [move for move in arriving if move.step not in passing_steps]
+
+
 def _total(moves: Iterable[_Move], role: Role) -> int:
+    """Return by how many rows the moves that are not skipped change the number of holders, or that of children."""
     return sum(move.delta for move in moves if move.role == role and not move.is_skipped)
 
 
-def _net(moves: Iterable[_Move], role: Role) -> Iterable[_Move]:
+def _net(moves: Iterable[_Move], role: Role) -> list[_Move]:
     """Return one move for each chain, with the sum of its deltas."""
     net: dict[int, _Move] = {}
     for move in moves:
         if move.role == role:
             earlier = net.get(move.chain)
             net[move.chain] = move if earlier is None else move._replace(delta=earlier.delta + move.delta)
-    return net.values()
+    return list(net.values())

@@ -22,16 +22,21 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
-from kingbus_node.jobs.recovery.inversion.transactions import single_events
+from kingbus_node.jobs.recovery.inversion.transactions import head_and_size, single_events
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget, TargetResolver
 from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
 from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
 from kingbus_node.store.errors import RestoreError
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 
 class ClusterLog(ServedBinlogs):
-    """Opens the archive only for what the nodes lack. Also raises CannotUndoError, ConfigError and StoreError."""
+    """Reads the cluster's binlogs from the nodes, and opens the archive only for the files that they have purged.
+
+    Methods also raise CannotUndoError, ConfigError and StoreError.
+    """
 
     def __init__(self, context: JobContext, cluster: ClusterView) -> None:
         super().__init__(context.client)
@@ -50,7 +55,8 @@ class ClusterLog(ServedBinlogs):
         if self._context.archive_name not in (None, name):
             raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
         if own.foreign is not None:
-            raise OperationError(f"{own.foreign} has another history: see `kingbus archive status`", Reason.BACKUP)
+            advice = Message("see ", suggest("archive status"))
+            raise OperationError(f"{own.foreign} has another history", Reason.BACKUP, advice=advice)
         return open_archive(self._context.archive_config.archive, name)
 
     def find(self, gtid: str) -> FilePosition | None:
@@ -61,6 +67,7 @@ class ClusterLog(ServedBinlogs):
         wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
         executed = str(cluster.executed)
         purged = str(cluster.state.purged or "")
+        # The archive can have it only if it was executed, and is no longer among the nodes' transactions.
         if not wanted.are_outside(executed, purged) or wanted.are_outside(executed, ""):
             return None
         first = next(self._read_archive(RestoreTarget(gtid=gtid, before=True)), None)
@@ -82,6 +89,7 @@ class ClusterLog(ServedBinlogs):
         yield from self._file.read(start.offset)
 
     def read(self, since: int | None) -> Iterator[Run | Gap]:
+        """Yield the binlogs from `since` (Unix microseconds) on. Begin in the archive if the nodes lack that time."""
         if not self._has_archived_files or self._serves_all(since):
             yield from super().read(since)
             return
@@ -91,6 +99,7 @@ class ClusterLog(ServedBinlogs):
             yield part
 
     def read_from(self, start: FilePosition, since: int | None) -> Iterator[Run | Gap]:
+        """Yield the binlogs from the transaction at `start` on, beginning in the archive if its file is purged."""
         self._is_served.clear()  # the nodes may have purged more
         if self._is_purged(start):
             return self._join(self._read_archive(RestoreTarget(position=start)), since)
@@ -108,6 +117,7 @@ class ClusterLog(ServedBinlogs):
         return first is not None and first.first_time is not None and first.first_time < second
 
     def _is_purged(self, place: FilePosition) -> bool:
+        """Return whether a position is in an old file that the nodes no longer serve."""
         file = place.file
         state = self._cluster.state
         if state.oldest_file == 1 or state.file is None or place.reaches(FilePosition(state.file.name, 0)):
@@ -117,6 +127,7 @@ class ClusterLog(ServedBinlogs):
         return not self._is_served[file]
 
     def _open(self, needed: object) -> ArchiveCatalog:
+        """Return the archive, or raise a CannotUndoError that says what was `needed` from it."""
         if not self._has_archived_files:
             raise CannotUndoError(
                 f"the cluster has purged {needed}, or began to read after it, and has not archived it",
@@ -125,8 +136,8 @@ class ClusterLog(ServedBinlogs):
         try:
             return self.archive
         except (OperationError, RestoreError) as error:
-            problem = f"the cluster has purged {needed}, and its archive cannot be read: {error}"
-            raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG) from error
+            problem = f"the cluster has purged {needed}, and its archive cannot be read"
+            raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG, cause=error) from error
 
     def _read_archive(self, target: RestoreTarget) -> Iterator[Run | Gap]:
         """Return the archive from exactly where a restore to `target` would stop."""
@@ -137,14 +148,17 @@ class ClusterLog(ServedBinlogs):
             resolver = TargetResolver(catalog, cluster.flavor, self._archive_end(), cluster.state.metadata.reset_file)
             stop = resolver.find(target)
         except RestoreError as error:
-            raise CannotUndoError(f"the nodes do not have {needed}, and {error}", Obstacle.NOT_IN_BINLOG) from error
+            problem = Message(f"the nodes do not have {needed}, and ", error)
+            raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG) from error
         assert stop is not None
         if target.position is not None and target.position.offset == FIRST_POSITION:  # a restore keeps the header
-            return ArchivedBinlogs(catalog).read_entries(stop.entry_index - (stop.rest is None))
+            header_entry = stop.entry_index - 1 if stop.rest is None else stop.entry_index
+            return ArchivedBinlogs(catalog).read_entries(header_entry)
         runs = ArchivedBinlogs(catalog).read_entries(stop.entry_index)
         return runs if stop.rest is None else _begin_at(stop.rest.end_pos, runs)
 
     def _archive_end(self) -> int:
+        """Return the index of the last log entry in the archive, or 0 if it is empty."""
         newest = self.archive.newest()
         return 0 if newest is None else newest.last
 
@@ -159,7 +173,7 @@ class ClusterLog(ServedBinlogs):
             if isinstance(part, Run) and FilePosition(part.file, FIRST_POSITION).reaches(oldest):
                 break
             yield part
-        else:
+        else:  # the archive has ended before it reached the nodes' files
             if end + 1 < self._cluster.read_state().first_index:
                 yield Gap(f"the archive ends before {name}, which is the oldest file on the nodes")
         yield from super().read_from(oldest, since)
@@ -169,16 +183,21 @@ class _ArchivedFile:
     """One file, which is read once for many transactions: each new start in the archive would download objects."""
 
     def __init__(self, name: str, head: Iterator[Run | Gap], runs: Iterator[Run | Gap]) -> None:
-        self._name, self._offset = name, 0  # the events before `_offset` have been read
+        """Read the file's FORMAT_DESCRIPTION from `head`. `runs` has its events from the first wanted one on."""
+        self._name = name
+        self._offset = 0  # the events before it have been read
         _, _, first = next(self._split(head), (0, 0, None))
         if not isinstance(first, bytes) or first[4] != EventType.FORMAT_DESCRIPTION:
             raise CannotUndoError(f"the archive lacks the start of {name}", Obstacle.NOT_IN_BINLOG)
-        self._format, self._events = first, self._split(runs)
+        self._format = first
+        self._events = self._split(runs)
 
     def is_before(self, place: FilePosition) -> bool:
+        """Return whether `read` can still reach a position: it is in this file, and has not been passed."""
         return place.file == self._name and self._offset <= place.offset
 
     def read(self, offset: int) -> Iterator[bytes | EventBlock]:
+        """Yield the file's FORMAT_DESCRIPTION, and its events from `offset` on."""
         if offset != FIRST_POSITION:
             yield EventBlock(self._format, [0, len(self._format)])
         self._offset = offset
@@ -187,14 +206,15 @@ class _ArchivedFile:
                 continue
             self._offset = end
             try:
-                yield from (
-                    event.reader.rest() if isinstance(event, LargeEvent) else [EventBlock(event, [0, len(event)])]
-                )
+                if isinstance(event, LargeEvent):
+                    yield from event.reader.rest()
+                else:
+                    yield EventBlock(event, [0, len(event)])
             except IncompleteError:
                 raise BinlogError(f"expected a whole event at {self._name}:{start} in the archive") from None
 
     def _split(self, runs: Iterator[Run | Gap]) -> Iterator[tuple[int, int, bytes | LargeEvent]]:
-        """Yield the file's events, each after its start and its end."""
+        """Yield the start position, the end position and the content of each event, until the file ends."""
         for run in runs:
             if isinstance(run, Gap):
                 raise CannotUndoError(f"the archive has a gap in {self._name}: {run.reason}", Obstacle.NOT_IN_BINLOG)
@@ -203,7 +223,7 @@ class _ArchivedFile:
             end = run.position
             with suppress(IncompleteError):
                 for event in single_events(run.chunks):
-                    head, size = (event.head, event.size) if isinstance(event, LargeEvent) else (event, len(event))
+                    head, size = head_and_size(event)
                     end = end_position(head, end + size)
                     yield end - size, end, event
 
@@ -219,6 +239,7 @@ def _begin_at(offset: int, runs: Iterator[Run | Gap]) -> Iterator[Run | Gap]:
 
 
 def _skip(count: int, chunks: Iterable[bytes | EventBlock]) -> Iterator[bytes | EventBlock]:
+    """Yield the chunks without their first `count` bytes."""
     for chunk in chunks:
         if count <= 0:
             yield chunk

@@ -61,10 +61,17 @@ class LostTable:
         """Return its CREATE TABLE, with the names that it and its parents have in `staged`."""
         text = self.create.text
         words = self.create.words
-        for at in reversed([2, *(at + 1 for at, word in enumerate(words) if word == "references")]):
-            named = words[at : at + 3 : 2] if words[at + 1] == "." else [words[at]]
-            table = TableName(*[self.name.database, *map(unquote, named)][-2:])
-            text = text[: named[0].start] + quote_table(staged.get(table, table)) + text[named[-1].end :]
+        own_name = 2  # after CREATE TABLE
+        parent_names = [at + 1 for at, word in enumerate(words) if word == "references"]
+        for at in reversed([own_name, *parent_names]):  # from the end, so that the other offsets stay valid
+            first = words[at]
+            if words[at + 1] == ".":
+                last = words[at + 2]
+                table = TableName(unquote(first), unquote(last))
+            else:
+                last = first
+                table = TableName(self.name.database, unquote(first))
+            text = text[: first.start] + quote_table(staged.get(table, table)) + text[last.end :]
         return text
 
 

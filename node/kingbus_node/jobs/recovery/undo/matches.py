@@ -31,16 +31,26 @@ from kingbus_node.jobs.recovery.undo.lost_tables import STAGING_SUFFIX
 from kingbus_node.jobs.recovery.undo.mistake import MAX_TRANSACTIONS
 from kingbus_node.jobs.recovery.undo.records import ANY_RECORD, RangeRecord
 from kingbus_node.util.listing import list_some
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words, suggest
 
 _RANGE_OPTIONS: Final = ("--time", "--until")
 
 
 @dataclass(frozen=True, slots=True)
 class UndoSearch:
-    criteria: Criteria  # with `since`
-    words: str  # the search's options as they were typed, if its range moves with the clock; otherwise ''
-    names_ddl: bool  # --type ddl was given
+    """A search for the transactions to undo.
+
+    :ivar criteria: its conditions, which always have `since`
+    :ivar typed_options: its options as they were typed, by which a later run recognises the same search
+    :ivar has_moving_range: the range has an open end or is given as an age, so it moves with the clock
+    :ivar names_ddl: --type ddl was given
+    """
+
+    criteria: Criteria
+    typed_options: str
+    has_moving_range: bool
+    names_ddl: bool
 
 
 class Matches:
@@ -53,59 +63,70 @@ class Matches:
         self._session = session
         self._cluster = cluster
         self._criteria = search.criteria
-        self._words = _digest(search.words)[:12]
+        self._options_digest = _digest(search.typed_options)[:12]
         self._last = ""  # the digest of the last match of an earlier run
         self._undo = ""  # the last transaction so far that belongs to an undo
-        self._found: dict[str, tuple[FilePosition, int]] = {}  # with their commit times
-        self._undos = self._later = 0
-        self._ddl: list[str] = []
+        self._found: dict[str, tuple[FilePosition, int]] = {}  # the start and the commit time of each match, by name
+        # The matches that are not undone:
+        self._undos = 0  # those that belong to earlier undos
+        self._later = 0  # those after the range of the first run
+        self._ddl: list[str] = []  # the names of those that are migrations or other DDL
 
     def find(self) -> list[FilePosition]:
         """Show what has matched, and return where those transactions start."""
-        if self._search.words:
-            statements = Criteria(kinds=frozenset(), since=self._criteria.since)
-            for _ in Search(statements, watch=self._watch_range, tick=self._session.tick).run(
-                self._binlogs.read(statements.since)
-            ):
-                pass  # gaps are judged below, and by `LaterLog`
+        if self._search.has_moving_range:
+            self._adopt_earlier_range()
         self._collect()
         for line in self._describe():
             self._session.observer.note(line)
         if not self._found:
-            raise OperationError("no transaction matches. Check the options with `kingbus binlogs search`")
-        if self._search.words:
+            advice = Message("Check the options with ", suggest("binlogs search"))
+            raise OperationError("no transaction matches", advice=advice)
+        if self._search.has_moving_range:
             last = _digest(next(reversed(self._found)))
-            self.savepoints = [RangeRecord(self._words, self._criteria.since or 0, last).name()]
+            self.savepoints = [RangeRecord(self._options_digest, self._criteria.since or 0, last).name()]
         return [place for place, _ in self._found.values()]
+
+    def _adopt_earlier_range(self) -> None:
+        """Look for a savepoint of an earlier run with the same options. If there is one, keep to its range."""
+
+        def watch(statement: Statement, _name: str, _place: FilePosition) -> None:
+            record = RangeRecord.parse(statement.data)
+            if record and record.words == self._options_digest:
+                self._criteria = replace(self._criteria, since=record.since)
+                self._last = record.last
+
+        since = self._criteria.since
+        search = Search(Criteria(kinds=frozenset(), since=since), watch=watch, tick=self._session.tick)
+        for _ in search.run(self._binlogs.read(since)):
+            pass  # gaps are judged by `_collect` and by `LaterLog`
 
     def with_fixed_range(self, arguments: Sequence[str]) -> list[str]:
         """Return the command's arguments for advice, which must match the same transactions whenever it is pasted."""
-        if not self._search.words:
+        if not self._search.has_moving_range:
             return list(arguments)
         kept = []
         words = iter(arguments)
         for word in words:
             if word in _RANGE_OPTIONS:
-                next(words, None)
+                next(words, None)  # its value
             elif word.partition("=")[0] not in _RANGE_OPTIONS:
                 kept.append(word)
         since = self._criteria.since or 0
         until = max(since, *(time for _, time in self._found.values())) + 1
         return [*kept, "--time", _time(since), "--until", _time(until)]
 
-    def _watch_range(self, statement: Statement, _name: str, _place: FilePosition) -> None:
-        if (record := RangeRecord.parse(statement.data)) and record.words == self._words:
-            self._criteria, self._last = replace(self._criteria, since=record.since), record.last
-
     def _watch_undos(self, statement: Statement, name: str, _place: FilePosition) -> None:
+        """Note a transaction that has the savepoint of an undo, before the search reports it as a match."""
         if ANY_RECORD.match(statement.data):
             self._undo = name
 
     def _collect(self) -> None:
+        """Run the search and keep its matches. Refuse if the binlogs do not cover the range, or a column is unknown."""
         criteria = self._criteria
         session = self._session
         columns = None
-        has_ended = False
+        has_ended = False  # the last match of an earlier run has been passed
         if criteria.columns:
             source = SourceColumns(criteria, lambda: session)
             source.read_ddl(self._binlogs.read(criteria.since), session.tick)
@@ -119,8 +140,9 @@ class Matches:
                 raise CannotUndoError(f"the binlogs have a gap in that range: {found.reason}", Obstacle.NOT_IN_BINLOG)
             if isinstance(found, Match):
                 self._add(found, has_ended=has_ended)
-                has_ended = has_ended or (bool(self._last) and _digest(found.name) == self._last)
-            else:
+                if self._last and _digest(found.name) == self._last:
+                    has_ended = True
+            else:  # a note, which may say that a prepared XA transaction was rolled back
                 self._found.pop(found.rolled_back, None)
         if self._last and not has_ended:
             raise OperationError("an earlier run of this search had other matches. Give --time and --until as dates")
@@ -129,7 +151,9 @@ class Matches:
             columns.check_names()
 
     def _add(self, match: Match, *, has_ended: bool) -> None:
-        ddl = match.changes[0].statement if all(change.kind is ChangeKind.DDL for change in match.changes) else None
+        """Keep a match, unless it belongs to an undo, is DDL that should stay, or follows an earlier run's range."""
+        is_only_ddl = all(change.kind is ChangeKind.DDL for change in match.changes)
+        ddl = match.changes[0].statement if is_only_ddl else None
         if match.name == self._undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
             self._undos += 1
         elif ddl and not self._takes_ddl(ddl):
@@ -152,16 +176,22 @@ class Matches:
         return not is_temporary and (removes or (self._search.names_ddl and verb != "CREATE"))
 
     def _check_start(self, first: int | None) -> None:
+        """Refuse a range that starts before the oldest binlog, if the source may have had earlier transactions.
+
+        `first` is the commit time of the first transaction that the search has read.
+        """
         state = self._cluster.state
-        has_past = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
-        if has_past and self._binlogs.starts_at_oldest and first is not None and (self._criteria.since or 0) < first:
+        may_lack_history = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
+        since = self._criteria.since or 0
+        if may_lack_history and self._binlogs.starts_at_oldest and first is not None and since < first:
             raise CannotUndoError(
-                "the range starts before the oldest binlog. To undo what is there, give "
-                f"--time {shell_words(_time(first))}",
+                "the range starts before the oldest binlog",
                 Obstacle.NOT_IN_BINLOG,
+                advice=f"To undo what is there, give --time {shell_words(_time(first))}",
             )
 
     def _describe(self) -> Iterator[str]:
+        """Yield lines that tell the user how many transactions match, and which of them are not undone."""
         if times := [time for _, time in self._found.values()]:
             count = "1 transaction matches" if len(times) == 1 else f"{len(times):,} transactions match"
             yield f"{count}, from {_time(min(times))} to {_time(max(times))}."
@@ -180,5 +210,6 @@ def _digest(text: str) -> str:
 
 
 def _time(microseconds: int) -> str:
+    """Format a Unix time as --time accepts it."""
     seconds, fraction = divmod(microseconds, SECOND)
     return f"{datetime.fromtimestamp(seconds, UTC).replace(microsecond=fraction, tzinfo=None).isoformat()}Z"

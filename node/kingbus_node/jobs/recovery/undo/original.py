@@ -6,17 +6,16 @@ import hashlib
 from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
-from kingbus_node.jobs.recovery.undo.records import WHOLE
-
-_OF_DIFFERENCE: Final = 10**18  # added to the number in a savepoint; stored
+from kingbus_node.jobs.recovery.undo.records import WHOLE, Numbering, ProgressRecord
 
 TableKind: TypeAlias = tuple[TableName, ChangeKind]
+"""A table and a kind of change to it."""
 
 
 class StatementShape(NamedTuple):
@@ -32,23 +31,36 @@ class StatementShape(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class OriginalTransaction:
-    """A named transaction, and its place in the cluster's binlogs."""
+    """A transaction that is to be undone, and its place in the cluster's binlogs.
+
+    :ivar transaction: what its events say: its tables and numbers of rows, and why they may not be enough for an undo
+    :ivar committed: its commit time, in Unix microseconds
+    :ivar event: its first event, which identifies it even if it has no GTID
+    :ivar xid: the name of an XA transaction, as XA statements spell it
+    :ivar ends_xa: it is the XA COMMIT or XA ROLLBACK of another transaction
+    :ivar parts: its changes to each selected table
+    :ivar offsets: where the mistake's temporary file has the rows of each of its events, oldest first
+    :ivar offsets_from_spare: how many of those, from the first, are from a spare server
+    :ivar other_tables: the tables that it has changed, and that are not selected
+    :ivar statements: the shapes of its statements, each once
+    :ivar is_completed_by_spare: a spare server has given all the changes that its events lack
+    """
 
     transaction: Transaction
     start: FilePosition
     has_gtid: bool
-    committed: int  # Unix microseconds
+    committed: int
     server_id: int
-    event: bytes = b""  # its first
+    event: bytes = b""
     end: FilePosition | None = None
-    xid: bytes = b""  # as XA statements spell it
-    ends_xa: bool = False  # it is the XA COMMIT or XA ROLLBACK of another one
+    xid: bytes = b""
+    ends_xa: bool = False
     parts: dict[TableName, TransactionPart] = field(default_factory=dict)
-    records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
-    differences: int = 0  # how many of those, from the first, are from a spare server
-    other_tables: tuple[TableName, ...] = ()  # that it has changed, and that are not selected
-    statements: tuple[StatementShape, ...] = ()  # each shape once
-    is_completed_by_spare: bool = False  # a spare server has given all that its events lack
+    offsets: array[int] = field(default_factory=lambda: array("Q"))
+    offsets_from_spare: int = 0
+    other_tables: tuple[TableName, ...] = ()
+    statements: tuple[StatementShape, ...] = ()
+    is_completed_by_spare: bool = False
 
     @property
     def name(self) -> str:
@@ -58,30 +70,50 @@ class OriginalTransaction:
 
 @dataclass(slots=True, eq=False)
 class TransactionPart:
-    """The changes of one transaction to one table. The first `left` of them have yet to be undone."""
+    """The changes of one transaction to one table. An undo records its progress for each such part.
+
+    :ivar rows: the number of its row changes
+    :ivar rows_left: how many of them, from the first, have yet to be undone. An undo begins with the last
+    :ivar columns: the table's columns at that time, if the changes are from a spare server; otherwise None
+    :ivar sources: after a migration, the old position of each present column; None for an added one
+    :ivar has_other_numbering: a savepoint of an earlier run has another `Numbering`, and so could not be used
+    :ivar scope: the kinds of change and the columns that this run undoes, as the bits that `records` describes
+    :ivar rows_left_by_scope: like `rows_left`, for each narrower scope that an earlier run has worked on
+    :ivar statements: the shapes of its statements in order, each with the number of the row before which it ends
+    :ivar selected: for each shape, the kinds of change that --table and --type select; None if they select all
+    :ivar shape: set if this stands only for the changes by statements of that shape
+    :ivar shares: such a part for each shape, if there are several. They hold the progress that differs by shape
+    """
 
     original: OriginalTransaction
     table: TableName
     rows: int = 0
     rows_left: int = 0
-    columns: Sequence[TableColumn] | None = None  # as the table had them then, if a spare server has shown that
-    sources: tuple[int | None, ...] = ()  # after a migration, the old position of each present column that has one
-    has_other_numbering: bool = False  # an earlier run has numbered the changes in the other way
-    scope: int = WHOLE  # what this run undoes of it; see `records`
-    rows_left_by_scope: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
-    statements: list[tuple[int, StatementShape]] = field(default_factory=list)  # each with the row before which it ends
-    selected: Mapping[StatementShape, frozenset[ChangeKind]] | None = None  # None if all its changes are
-    shape: StatementShape | None = None  # if this stands only for the changes by such statements
-    shares: Sequence[
-        TransactionPart
-    ] = ()  # one for each shape, if it has several. They hold the progress that differs by shape
+    columns: Sequence[TableColumn] | None = None
+    sources: tuple[int | None, ...] = ()
+    has_other_numbering: bool = False
+    scope: int = WHOLE
+    rows_left_by_scope: dict[int, int] = field(default_factory=dict)
+    statements: list[tuple[int, StatementShape]] = field(default_factory=list)
+    selected: Mapping[StatementShape, frozenset[ChangeKind]] | None = None
+    shape: StatementShape | None = None
+    shares: Sequence[TransactionPart] = ()
+
+    @property
+    def is_from_spare(self) -> bool:
+        """Whether its changes are the difference that a spare server has found, instead of the binlog's row events."""
+        return self.columns is not None
+
+    @property
+    def numbering(self) -> Numbering:
+        return Numbering.SPARE if self.is_from_spare else Numbering.BINLOG
 
     @property
     def is_partly_undone(self) -> bool:
         """Whether an earlier run has undone only some of its types, columns or statements."""
-        return bool(self.rows_left_by_scope) or any(
-            share.rows_left_by_scope or share.rows_left < share.rows for share in self.shares
-        )
+        if self.rows_left_by_scope:
+            return True
+        return any(share.rows_left_by_scope or share.rows_left < share.rows for share in self.shares)
 
     @property
     def may_split_updates(self) -> bool:
@@ -89,27 +121,31 @@ class TransactionPart:
         transaction = self.original.transaction
         has_both = all(transaction.counts[self.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
         only_replaces = transaction.kinds == {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
-        return self.columns is not None and has_both and not only_replaces
+        return self.is_from_spare and has_both and not only_replaces
 
-    def to_record(self, left: int) -> int:
-        """Return the number for a savepoint. A difference has other changes than the binlog, in another order."""
-        return left if self.columns is None else left + _OF_DIFFERENCE
+    def progress_record(self, rows_left: int) -> ProgressRecord:
+        """Return the record which says that only the first `rows_left` of its changes are left."""
+        return ProgressRecord(self.digest, rows_left, self.scope, self.numbering)
 
-    def take_record(self, number: int, scope: int = WHOLE) -> None:
-        """Take account of a savepoint's number."""
-        is_of_difference, left = divmod(number, _OF_DIFFERENCE)
-        if is_of_difference == (self.columns is not None) or (is_of_difference and not left):
-            if scope == WHOLE:
-                self.rows_left = min(self.rows_left, left)
-            else:
-                self.rows_left_by_scope[scope] = min(self.rows_left_by_scope.get(scope, left), left)
-        else:
+    def take_record(self, record: ProgressRecord) -> None:
+        """Lower the number of changes that are left to that in the savepoint of an earlier run."""
+        # A spare server's changes cover all that the binlog has, so with none of them left the numbering is irrelevant.
+        is_finished_from_spare = record.numbering is not Numbering.BINLOG and not record.rows_left
+        if record.numbering is not self.numbering and not is_finished_from_spare:
             self.has_other_numbering = True
+        elif record.scope == WHOLE:
+            self.rows_left = min(self.rows_left, record.rows_left)
+        else:
+            known = self.rows_left_by_scope.get(record.scope, record.rows_left)
+            self.rows_left_by_scope[record.scope] = min(known, record.rows_left)
 
     @property
     def digest(self) -> str:
-        return part_digest(f"{self.original.name} {self.shape}" if self.shape else self.original.name, self.table)
+        """Its name in savepoints."""
+        transaction = f"{self.original.name} {self.shape}" if self.shape else self.original.name
+        return part_digest(transaction, self.table)
 
 
 def part_digest(transaction: str, table: TableName) -> str:
+    """Return the name that savepoints store for a transaction's changes to a table. It must never change."""
     return hashlib.sha256("\0".join((transaction, *map(str, table))).encode()).hexdigest()[:24]

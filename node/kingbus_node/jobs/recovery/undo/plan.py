@@ -1,4 +1,9 @@
-"""The checked plan of an undo, and the transaction that carries out one of its batches."""
+"""The checked plan of an undo, and the transaction that carries out one of its batches.
+
+A step is one change of one row, and a chain is all the steps of one row. `UndoPlan.check` goes through all steps
+without locks, and enters the conflicts in a ledger. `UndoPlan.carry_out` then undoes a batch of steps in each
+transaction, newest first. Applications keep writing, so each transaction locks its rows and checks them once more.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ from kingbus_node.jobs.recovery.undo.groups import Group, group_pieces
 from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger
 from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Piece, TransactionPart
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
-from kingbus_node.jobs.recovery.undo.row_check import Assignment, RowCheck
+from kingbus_node.jobs.recovery.undo.row_check import Assignment, FirstCheck, Recheck
 from kingbus_node.jobs.recovery.undo.source import check_writable
 from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
@@ -55,7 +60,12 @@ class _Prepared(NamedTuple):
 
 
 class UndoPlan:
-    """The steps that are left of a mistake. Methods raise ServerError and OperationError. Call `close` once."""
+    """The steps that are left of a mistake. Methods raise ServerError and OperationError. Call `close` once.
+
+    :ivar steps: their number
+    :ivar pending: the steps below this number have yet to be carried out
+    :ivar ledger: after `check`, the steps that conflict with later work, and those that need no undo
+    """
 
     def __init__(
         self,
@@ -67,10 +77,10 @@ class UndoPlan:
         batch_rows: int,
         keeps_keys: Callable[[UndoTable], bool],
     ) -> None:
-        """For `keeps_keys`, see `RowCheck`."""
+        """Set up an unchecked plan. `keeps_keys` tells whether a table's missing rows must have been deleted."""
         self.tables = tables
-        self.steps = sum(part.rows_left for part in mistake.parts)
-        self.pending = self.steps  # the steps below this have yet to be carried out
+        self.steps = mistake.rows_left
+        self.pending = self.steps
         self.writer = writer
         self._keeps_keys = keeps_keys
         self._session = session
@@ -79,7 +89,8 @@ class UndoPlan:
         self._batch_rows = batch_rows
         self._repeated = RepeatedKeys(())  # until `check` has found them
         self._unrecorded: dict[TransactionPart, int] = {}  # what is left of each part, if no savepoint has said so yet
-        # Tracing is ten times slower. Where nothing depends on the values, one batch shows that the server is exact.
+        # Tracing predicts each whole row, so that it can be compared after the write, but is ten times slower. Where
+        # nothing depends on the values, tracing one batch shows that the server writes rows exactly.
         self._must_trace = (
             not self.writer.uses_events
             or read_row_event_settings(session).skips_errors
@@ -97,40 +108,55 @@ class UndoPlan:
     def _prepare(self, batch: Batch) -> _Prepared:
         """Do the work on a batch that needs neither the session nor the ledger. Any thread may call this."""
         groups = group_pieces(batch.pieces, self.tables)
-        for group in groups:  # which keep what they have computed
+        for group in groups:
             if group.after is not None:
-                group.after.forms(islice(group.changed.union(group.table.key), _FORMS_AHEAD // len(batch.steps)))
+                compared = group.changed.union(group.table.key)
+                group.after.forms(islice(compared, _FORMS_AHEAD // len(batch.steps)))  # the group caches the result
         return _Prepared(batch, groups)
 
     def check(self) -> None:
         """Find the conflicts of all steps, without locking a row. Also raises CannotUndoError."""
         counts = self._mistake.counts()
         names = {name for name, kind in counts if kind is not ChangeKind.DELETE}  # in which keys may repeat
-        # A single statement rarely has a key twice. So one pass checks it on that assumption, and tests the assumption.
-        is_simple = len(counts) == len(self.tables) == sum(1 for part in self._mistake.parts if part.rows_left)
-        is_simple = is_simple and not any(table.lookup.is_scan for table in self.tables.values())
+        # The check must know which keys several steps have. A single statement rarely has a key twice, so for that
+        # case one pass both checks the rows on that assumption, and tests the assumption.
+        is_simple = self._has_one_change_per_table(len(counts))
         groups = self._checked_groups() if is_simple else self._groups_of(names)
         self._repeated = RepeatedKeys(filter(lambda group: group.table.name in names, groups))
         if self._repeated or not is_simple:
             self._check_again(finds_reinserted=False)
         self._wait_for(self.ledger.judge())
-        if any(kind is ChangeKind.DELETE for _, kind in counts) and self.ledger.has_conflict(ConflictKind.KEY_EXISTS):
+        # The row that has a deleted row's key may be that very row, which someone has already put back.
+        has_deletes = any(kind is ChangeKind.DELETE for _, kind in counts)
+        if has_deletes and self.ledger.has_conflict(ConflictKind.KEY_EXISTS):
             self._check_again(finds_reinserted=True)
             self._wait_for(self.ledger.judge())
 
+    def _has_one_change_per_table(self, kinds: int) -> bool:
+        """Return whether each table has a key, and one kind of change by one transaction.
+
+        `kinds` is the number of kinds of change, summed over the tables.
+        """
+        parts = sum(1 for part in self._mistake.parts if part.rows_left)
+        return kinds == len(self.tables) == parts and not any(table.lookup.is_scan for table in self.tables.values())
+
     def _check_again(self, *, finds_reinserted: bool) -> None:
+        """Enter all steps in a new ledger. `finds_reinserted`: also look for deleted rows that are back unchanged."""
         self.ledger.close()
         self.ledger = Ledger(self._constraints.rules)
         self._wait_for(self._checked_groups(finds_reinserted=finds_reinserted))
 
     def _groups_of(self, names: Collection[TableName]) -> Iterator[Group]:
-        for batch in self.batches() if names else ():
+        """Yield the changes to some tables, without checking them."""
+        if not names:
+            return
+        for batch in self.batches():
             yield from group_pieces([piece for piece in batch.pieces if piece.part.table in names], self.tables)
             self._session.tick()
 
     def _checked_groups(self, *, finds_reinserted: bool = False) -> Iterator[Group]:
         """Enter each batch in the ledger, and then yield its groups."""
-        survey = RowCheck(
+        row_check = FirstCheck(
             self._session,
             self._constraints,
             self._repeated,
@@ -142,11 +168,12 @@ class UndoPlan:
         for batch, groups in batches:
             self.writer.check_values(batch.pieces)
             with batches.computing_next():
-                survey.add(groups)
+                row_check.add(groups)
             self.report("Checked", batch)
             yield from groups
 
     def report(self, what: str, batch: Batch) -> None:
+        """Show the progress after a batch, unless it is the only one."""
         if len(batch.steps) < self.steps:
             self._session.observer.progress(what, self.steps - batch.steps.start, self.steps, "rows")
 
@@ -156,10 +183,11 @@ class UndoPlan:
         address = self._session.address
         observer.show(address, ["SET NAMES utf8mb4", SQL_SESSION])
         with closing(Ledger(self._constraints.rules)) as ledger:
-            survey = self._survey(ledger, lock=False)
+            row_check = self._recheck(ledger, lock=False)
             for batch in self.batches():
                 pieces = batch.without(self.ledger.omitted(batch.steps))
-                statements = self.writer.readable(pieces, survey.add(group_pieces(pieces, self.tables)))
+                assignments = row_check.add(group_pieces(pieces, self.tables))
+                statements = self.writer.readable(pieces, assignments)
                 for some in in_groups(chain(["START TRANSACTION"], statements, ["COMMIT"]), self._batch_rows):
                     observer.show(address, some)
 
@@ -175,6 +203,11 @@ class UndoPlan:
             self.report("Undone", prepared.batch)
 
     def _undo(self, prepared: _Prepared, following: Overlapped[_Prepared], accept_conflicts: Callable[[], None]) -> int:
+        """Commit the undo of one batch, and return the number of its steps that were neither skipped nor needless.
+
+        The batch is tried again after a lock timeout or a deadlock, and without any new conflicts if `accept_conflicts`
+        does not raise. `following` prepares the next batch while the server works.
+        """
         batch = prepared.batch
         attempts = 0
         while True:
@@ -195,13 +228,16 @@ class UndoPlan:
             accept_conflicts()
 
     def _check_retry(self, error: QueryError, attempts: int) -> None:
+        """Pause before another attempt at a batch that has failed on a lock. Otherwise raise OperationError."""
+        address = self._session.address
         if error.code not in _LOCK_ERRORS:
-            raise OperationError(f"{self._session.address} has rolled back a batch: {error}") from error
+            raise OperationError(f"{address} has rolled back a batch", cause=error) from error
         if attempts == _ATTEMPTS:
             raise OperationError(
-                f"other transactions on {self._session.address} keep the rows locked: {error}. Run the same command "
-                "again to continue, perhaps with a smaller --batch-rows",
+                f"other transactions on {address} keep the rows locked",
                 Reason.BUSY,
+                cause=error,
+                advice="Run the same command again to continue, perhaps with a smaller --batch-rows",
             ) from error
         self._session.tick(_PAUSE * attempts)
 
@@ -213,8 +249,8 @@ class UndoPlan:
         if not pieces:
             return ()
         with ExitStack() as overlap, self._transaction(groups), closing(Ledger(self._constraints.rules)) as ledger:
-            survey = self._survey(ledger, lock=True)
-            assignments = survey.add(groups, trace_all=self._must_trace or not self._has_traced)
+            row_check = self._recheck(ledger, lock=True)
+            assignments = row_check.add(groups, trace_all=self._must_trace or not self._has_traced)
             self._wait_for(ledger.judge(self.ledger, batch.steps.start))
             if conflicts := set(ledger.skipped(batch.steps).values()):
                 return conflicts
@@ -226,11 +262,12 @@ class UndoPlan:
             except QueryError as error:
                 if error.code not in _REJECTIONS:
                     raise
+                # The error does not name the row. Find it in a new transaction, which is rolled back too.
                 self._session.run(_ROLLBACK, "START TRANSACTION", _GUARD, timeout=_END_TIMEOUT)
                 if rejected := list(self._rejected(pieces, assignments)):
                     return rejected
                 raise
-            if table := survey.unexpected_table():
+            if table := row_check.unexpected_table():
                 raise CannotUndoError(
                     f"the rows written to {table.name} on {self._session.address} differed from the old rows, "
                     "so that batch was rolled back. A generated column that depends on the time zone can cause this",
@@ -240,7 +277,9 @@ class UndoPlan:
         return ()
 
     def _commit(self, batch: Batch, *, has_written: bool) -> None:
-        if batch.steps.start and not self.ledger.count_to_undo(range(batch.steps.start)):  # no transaction will follow
+        """Record the progress in the names of savepoints, which the server logs with the rows, and commit."""
+        older_steps = range(batch.steps.start)
+        if older_steps and not self.ledger.count_to_undo(older_steps):  # no transaction will follow to record them
             self._unrecorded = {part: 0 for part in self._mistake.parts if part.rows_left}
         names = self._mistake.savepoint_names(self._unrecorded)
         self._session.run(_CHECK_GUARD)
@@ -253,24 +292,24 @@ class UndoPlan:
 
     def _rejected(self, pieces: Sequence[Piece], assignments: Mapping[int, Assignment]) -> Iterator[Conflict]:
         """Undo one row at a time, and yield the conflicts of those that the server rejects."""
-        failed: set[int] = set()
+        failed_chains: set[int] = set()
         for piece in pieces:
             for row in reversed(range(piece.run.rows)):
-                single = [piece.take(row, row + 1)]
-                step = single[0].step
-                chain_ = self.ledger.chain_of(single[0].step)
+                single = piece.take(row, row + 1)
+                row_chain = self.ledger.chain_of(single.step)
+                if row_chain in failed_chains:
+                    continue
                 try:
-                    if chain_ not in failed:
-                        self.writer.write(self.writer.packets(single, group_pieces(single, self.tables), assignments))
+                    groups = group_pieces([single], self.tables)
+                    self.writer.write(self.writer.packets([single], groups, assignments))
                 except QueryError as error:
                     if error.code not in _REJECTIONS:
                         return
-                    failed.add(chain_)
-                    kind = _REJECTIONS[error.code]
-                    yield Conflict(chain_, step, kind, error.text)
+                    failed_chains.add(row_chain)
+                    yield Conflict(row_chain, single.step, _REJECTIONS[error.code], error.text)
                     try:
                         self._session.run(_CHECK_GUARD, _GUARD)
-                    except QueryError:
+                    except QueryError:  # the server has rolled the whole transaction back, so later rows prove nothing
                         return
 
     @contextmanager
@@ -291,9 +330,11 @@ class UndoPlan:
             with suppress(ServerError):  # a server that loses the connection rolls back by itself
                 session.run(_ROLLBACK, "SET SESSION autocommit = 1", timeout=_END_TIMEOUT)
 
-    def _survey(self, ledger: Ledger, *, lock: bool) -> RowCheck:
-        return RowCheck(self._session, self._constraints, self._repeated, ledger, lock=lock, plan=self.ledger)
+    def _recheck(self, ledger: Ledger, *, lock: bool) -> Recheck:
+        """Return a check that enters its findings in `ledger`, and follows the decisions of the first check."""
+        return Recheck(self._session, self._constraints, self._repeated, ledger, plan=self.ledger, lock=lock)
 
     def _wait_for(self, work: Iterable[object]) -> None:
+        """Run a generator to its end, and meanwhile keep the session alive and let the user interrupt."""
         for _ in work:
             self._session.tick()

@@ -24,7 +24,10 @@ _SAVE_COUNTER: Final = re.compile(r"(lock|row|record|entity)?(version|revision)|
 
 
 class Unrestored:
-    """Counts the changes that a checked plan has yet to undo. Columns are named DATABASE.TABLE.COLUMN."""
+    """Counts the values and rows that stay wrong with --keep-column, and those that do with --skip-conflicts.
+
+    It covers the changes that a checked plan has yet to undo. Columns are named DATABASE.TABLE.COLUMN.
+    """
 
     def __init__(self, plan: UndoPlan, tick: Callable[[], None]) -> None:
         self._updated: Counter[str] = Counter()  # the values of each column that updates have changed
@@ -32,13 +35,16 @@ class Unrestored:
         self._rows: Counter[ChangeKind] = Counter()  # the conflicting inserts and deletes
         self._tables: dict[str, TableName] = {}
         self._data: set[str] = set()  # the columns that are not bookkeeping
-        for batch in (batch for batch in plan.batches() if batch.steps.start < plan.pending):
+        for batch in plan.batches():
+            if batch.steps.start >= plan.pending:  # it is already committed
+                continue
             skipped = plan.ledger.skipped(batch.steps)
             for group in group_pieces(batch.without(plan.ledger.needless(batch.steps)), plan.tables):
                 self._count(group, skipped)
             tick()
 
     def _count(self, group: Group, skipped: Mapping[int, object]) -> None:
+        """Add a group of changes to the counts. `skipped` has the steps of the conflicting rows."""
         table = group.table
         is_skipped = map(skipped.__contains__, group.steps)
         if group.run.kind is not ChangeKind.UPDATE:
@@ -50,7 +56,8 @@ class Unrestored:
         for (changed, has_conflict), rows in Counter(zip(group.changes(), is_skipped, strict=False)).items():
             values = {names[at]: rows for at in sorted(changed)}
             self._updated.update(values)
-            self._skipped.update(values if has_conflict else {})
+            if has_conflict:
+                self._skipped.update(values)
 
     def harmless(self, columns: Iterable[str]) -> list[str]:
         """Return those columns that only record a save, in tables where the mistake has also changed data."""
@@ -78,7 +85,7 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
     assert group.after is not None
     table = group.table
     field = group.table.fields[position]
-    if position in table.auto_updated:
+    if position in table.auto_updated:  # by ON UPDATE CURRENT_TIMESTAMP
         return True
     name = field.name.lower().replace("_", "")
     is_number = field.column.type in INTEGERS
@@ -90,7 +97,9 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
     def advances(old: str, new: str) -> bool:
         if NULL in (old, new):
             return old == NULL
-        return int(new) - int(old) in (0, 1) if is_counter else (len(new), new) >= (len(old), old)
+        if is_counter:
+            return int(new) - int(old) in (0, 1)
+        return (len(new), new) >= (len(old), old)  # this orders both dates and numbers, which are text here
 
     pairs = zip(group.before.forms([position]), group.after.forms([position]), strict=True)
     return all(advances(old, new) for (old,), (new,) in pairs)

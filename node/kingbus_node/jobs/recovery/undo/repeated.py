@@ -19,9 +19,12 @@ class RepeatedKeys:
     """The hashes of those keys. Two keys with one hash only cost time."""
 
     def __init__(self, groups: Iterable[Group]) -> None:
+        """Write the hashes of all keys to a file, and then find those that occur twice."""
         with tempfile.TemporaryFile(prefix="kingbus-undo-") as file:
             for first, *others in map(_hashes, groups):  # holds no group while the next one is built
-                file.write(np.concatenate([first, *(other[other != first] for other in others)]).tobytes())
+                changed_keys = (other[other != first] for other in others)  # an update has an unchanged key only once
+                file.write(np.concatenate([first, *changed_keys]).tobytes())
+            # Each round reads the whole file, and sorts only the share of the hashes that fits into memory.
             rounds = file.tell() // (8 * _AT_ONCE) + 1
             found = []
             for number in range(rounds):
@@ -39,13 +42,18 @@ class RepeatedKeys:
         """Return for each change of a group whether another change has one of its keys."""
         known = self._hashes
         repeated = np.zeros(len(group.steps), np.bool_)
-        for hashes in _hashes(group) if len(known) else ():
+        if not len(known):
+            return repeated
+        for hashes in _hashes(group):
             repeated |= known[np.searchsorted(known, hashes).clip(max=len(known) - 1)] == hashes
         return repeated
 
 
 def _hashes(group: Group) -> Iterator[Ints]:
-    table, before, after = group.table, group.before, group.after
+    """Yield the hashes of the keys after the changes, and then of those before them unless they are all the same."""
+    table = group.table
+    before = group.before
+    after = group.after
     if before and after and not any(before.columns.differs_from(after.columns, position) for position in table.key):
         before = None
     for images in filter(None, (after, before)):

@@ -11,12 +11,7 @@ from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import read_foreign_keys
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.recovery.undo.conflicts import (
-    ConflictFile,
-    SkippedChange,
-    count_by_column,
-    skipped_changes,
-)
+from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, count_by_column, skipped_changes
 from kingbus_node.jobs.recovery.undo.ledger import ConflictKind, Needless
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableConflictsError, UndoResult
@@ -36,58 +31,82 @@ def report_conflicts(
     *,
     skips: bool,
 ) -> None:
-    """Show and save the conflicts, if there are any. Raises ConflictsError unless they are to be skipped."""
+    """Show the conflicts and enter them in `result`, if there are any. Save them if they are skipped, or too many.
+
+    Raises ConflictsError unless they are to be skipped, and can be. `staged` has the names under which dropped tables
+    are being filled.
+    """
     result.conflicts = plan.ledger.count()
     if not result.conflicts:
         return
     unpaired = _unpaired_table(plan)
-    skips = skips and unpaired is None
-
-    def changes() -> Iterator[SkippedChange]:
-        names = {str(staging): str(name) for name, staging in staged.items()}
-        for change in skipped_changes(plan.batches(), plan.ledger, plan.tables):
-            session.tick()
-            name = names.get(change.table, change.table)
-            yield change._replace(table=name, detail=change.detail.replace(change.table, name))
+    will_skip = skips and unpaired is None
 
     def save() -> None:
-        file.save(changes())
+        file.save(_skipped_changes(session, plan, staged))
         result.saved_to = Path(context.keep_file(file.path))
 
-    causes = (change for change in changes() if change.is_cause)
-    shown, result.conflict_rows = result.conflict_rows, list(islice(causes, _LISTED))
-    rows = "1 row conflicts" if result.conflicts == 1 else f"{result.conflicts:,} rows conflict"
-    session.observer.note(f"{rows} with later work{', and will be skipped' if skips else ''}:")
-    for change in result.conflict_rows:
-        if change not in shown:
-            session.observer.note(f"  {change.describe()}")
-    if result.conflicts > _LISTED:
-        session.observer.note(f"  and {result.conflicts - _LISTED:,} more")
+    shown_before = result.conflict_rows
+    causes = (change for change in _skipped_changes(session, plan, staged) if change.is_cause)
+    result.conflict_rows = list(islice(causes, _LISTED))
+    session.observer.note(f"{_count_rows(result)} with later work{', and will be skipped' if will_skip else ''}:")
+    _show_rows(session, result, shown_before)
     result.conflict_columns = count_by_column(plan.ledger)
     if counts := ", ".join(f"{name} in {count:,}" for name, count in result.conflict_columns.items()):
         session.observer.note(f"Changed again, by column: {counts}")
     for line in _describe_reused_keys(session, plan, result.conflict_rows):
         session.observer.note(line)
-    if skips or result.conflicts > _LISTED:
-        session.perform(save, lambda: None)
-    if not skips:
-        done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
-        saved = f" The whole list is in {result.saved_to}." if result.saved_to else ""
-        problem = f"{rows} with later work, so {done}.{saved}"
-        if unpaired is None:
-            raise SkippableConflictsError(problem)
-        raise ConflictsError(
-            f"{problem} The rows of {unpaired} cannot be skipped: a spare server shows an update as a delete and an "
-            "insert if the key has changed or the table has none, so skipping could lose or double a row. Revert the "
-            f"later changes of those rows first, or add --keep-table {shell_words(unpaired)} to leave that table as "
-            "it is"
-        )
+    if will_skip or result.conflicts > _LISTED:
+        session.perform(save, preview=lambda: None)
+    if not will_skip:
+        raise _conflicts_error(result, unpaired)
+
+
+def _skipped_changes(
+    session: DbaSession, plan: UndoPlan, staged: Mapping[TableName, TableName]
+) -> Iterator[SkippedChange]:
+    """Yield the changes of the conflicting rows, with each staging table under the name that the user knows."""
+    names = {str(staging): str(name) for name, staging in staged.items()}
+    for change in skipped_changes(plan.batches(), plan.ledger, plan.tables):
+        session.tick()
+        name = names.get(change.table, change.table)
+        yield change._replace(table=name, detail=change.detail.replace(change.table, name))
+
+
+def _count_rows(result: UndoResult) -> str:
+    return "1 row conflicts" if result.conflicts == 1 else f"{result.conflicts:,} rows conflict"
+
+
+def _show_rows(session: DbaSession, result: UndoResult, shown_before: Sequence[SkippedChange]) -> None:
+    """List the first conflicting rows, without those that an earlier report of this run has listed."""
+    for change in result.conflict_rows:
+        if change not in shown_before:
+            session.observer.note(f"  {change.describe()}")
+    if result.conflicts > _LISTED:
+        session.observer.note(f"  and {result.conflicts - _LISTED:,} more")
+
+
+def _conflicts_error(result: UndoResult, unpaired: TableName | None) -> ConflictsError:
+    """Return the error that stops the undo. `unpaired` is a table whose conflicts cannot be skipped, if any."""
+    done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
+    problem = f"{_count_rows(result)} with later work, so {done}"
+    if result.saved_to:
+        problem += f". The whole list is in {result.saved_to}"
+    if unpaired is None:
+        return SkippableConflictsError(problem)
+    return ConflictsError(
+        f"{problem}. The rows of {unpaired} cannot be skipped: a spare server shows an update as a delete and an "
+        "insert if the key has changed or the table has none, so skipping could lose or double a row",
+        advice=f"Revert the later changes of those rows first, or add --keep-table {shell_words(unpaired)} to leave "
+        "that table as it is",
+    )
 
 
 def report_needless(session: DbaSession, plan: UndoPlan, result: UndoResult) -> None:
     """Count and show the changes that need no undo."""
     counts = plan.ledger.count_needless(range(plan.steps))
-    result.rows_already_restored, result.rows_deleted_since = counts[Needless.RESTORED], counts[Needless.DELETED]
+    result.rows_already_restored = counts[Needless.RESTORED]
+    result.rows_deleted_since = counts[Needless.DELETED]
     reasons = {Needless.RESTORED: "already has its old values", Needless.DELETED: "was deleted after the mistake"}
     for reason, count in counts.items():
         changes = "1 row change needs" if count == 1 else f"{count:,} row changes need"
@@ -107,7 +126,10 @@ def _describe_reused_keys(session: DbaSession, plan: UndoPlan, conflicts: Sequen
 
 
 def _unpaired_table(plan: UndoPlan) -> TableName | None:
-    """Return a table with a conflict in what may be half of an update, which a difference has as two changes."""
+    """Return a table with a conflict in a delete or an insert that may be one half of an update, or None.
+
+    A spare server shows an update as these two changes if it finds no key that the old and the new row share.
+    """
     for batch in plan.batches():
         halves = [one for one in batch.pieces if one.run.kind is not ChangeKind.UPDATE and one.part.may_split_updates]
         skipped = plan.ledger.skipped(batch.steps) if halves else {}

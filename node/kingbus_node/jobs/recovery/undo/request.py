@@ -10,17 +10,39 @@ from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.undo.choice import Choice
-from kingbus_node.jobs.recovery.undo.conflicts import (
-    SkippedChange,
-)
+from kingbus_node.jobs.recovery.undo.conflicts import SkippedChange
 from kingbus_node.jobs.recovery.undo.matches import UndoSearch
 from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)
+class SpareServer:
+    """An empty server on which a backup is restored, to get the rows that the binlog lacks.
+
+    :ivar defaults_file: its login, if that is not the source's
+    :ivar listen: where it fetches binlogs from this command; None for a free port
+    """
+
+    address: Address
+    defaults_file: Path | None = None
+    listen: Address | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class UndoRequest:
-    transactions: Sequence[str]  # GTIDs, sets of them, and FILE:POSITION
-    source: Address | None  # where this machine reaches the source, if not at the nodes' address for it
+    """The options of ``kingbus binlogs undo``.
+
+    :ivar transactions: GTIDs, sets of them and FILE:POSITION, or else a search that finds the transactions
+    :ivar source: where this machine reaches the source, if not at the nodes' address for it
+    :ivar tables: the tables whose changes are to be undone; all if there is no pattern
+    :ivar save_dir: the directory for the list of conflicting rows
+    :ivar accept_cascades: undo the logged rows even if a foreign key may have changed others, which then stay changed
+    :ivar kept_tables: the tables that are never changed
+    :ivar arguments: the command's arguments as the user gave them, which a suggested command repeats
+    """
+
+    transactions: Sequence[str] | UndoSearch
+    source: Address | None
     tables: Sequence[TablePattern]
     save_dir: Path
     batch_rows: int
@@ -28,11 +50,8 @@ class UndoRequest:
     accept_cascades: bool
     choice: Choice = field(default_factory=Choice)
     kept_tables: Sequence[TablePattern] = ()
-    search: UndoSearch | None = None  # instead of `transactions`
-    arguments: Sequence[str] = ()  # as the user gave them, for advice
-    spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
-    spare_defaults_file: Path | None = None  # its login, if that is not the source's
-    listen: Address | None = None  # where it reaches this command; None for a free port
+    arguments: Sequence[str] = ()
+    spare: SpareServer | None = None
     cache_dir: Path | None = None
 
 
@@ -64,4 +83,4 @@ class ConflictsError(OperationError):
 
 
 class SkippableConflictsError(ConflictsError):
-    """Conflicts that --skip-conflicts can skip. The message has yet to get its advice."""
+    """Conflicts that --skip-conflicts can skip. It has no advice yet, because the best option has to be worked out."""

@@ -1,18 +1,22 @@
 """Compare changes with the server's rows, and enter in a ledger what undoing them would do.
 
+A step is one change of one row. A chain is all the steps of one row, and has the number of its newest step. A move is a
+step's effect on one value of a unique or foreign key. Values are compared as forms, which are exact texts.
+
 Most changes are the only one to their row, and find it as they left it. They are checked together, in the few columns
 that matter. The others are traced one by one, newest first, over whole rows. Tracing alone would give the same result,
 and also predicts the rows exactly, so that they can be compared after the undo.
 
 A column that was written again after the mistake is left alone by all older steps of its row. It is a conflict unless
-it has the value from before the oldest of them. Only the survey of the whole plan sees all those steps, so the survey
-of a single batch follows its decisions.
+it has the value from before the oldest of them. Only the `FirstCheck` of the whole plan sees all those steps, so the
+`Recheck` of a single batch follows its decisions.
 """
 
 from __future__ import annotations
 
 import json
 import pickle
+from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,12 +26,13 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 
 from kingbus_node.binlog.invert import MappedTable
+from kingbus_node.binlog.scan import Bools
 from kingbus_node.binlog.table_names import column_name
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.inversion.forms import NULL, Forms
 from kingbus_node.jobs.recovery.inversion.lookup import FOR_UPDATE
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
-from kingbus_node.jobs.recovery.undo.constraints import Constraints, KeyMove
+from kingbus_node.jobs.recovery.undo.constraints import Constraints, KeyEnd, KeyMove
 from kingbus_node.jobs.recovery.undo.groups import Group, Images
 from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger, Needless, Role
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
@@ -48,6 +53,8 @@ class Assignment(NamedTuple):
 
 
 class _Traced(NamedTuple):
+    """One change with its whole rows. An insert has no row `before`, and a delete has none `after`."""
+
     step: int
     mapped: MappedTable
     before: _Row | None
@@ -77,27 +84,13 @@ class _Track:
     was_gone: bool = False  # that chain has found no row to delete
 
 
-class RowCheck:
+class RowCheck(ABC):
     """One pass over batches, newest first, during which the undo changes no row. Methods raise ServerError."""
 
     def __init__(
-        self,
-        session: DbaSession,
-        constraints: Constraints,
-        repeated: RepeatedKeys,
-        ledger: Ledger,
-        *,
-        lock: bool = False,
-        plan: Ledger | None = None,
-        keeps_keys: Callable[[UndoTable], bool] = lambda _table: False,
-        finds_reinserted: bool = False,
+        self, session: DbaSession, constraints: Constraints, repeated: RepeatedKeys, ledger: Ledger, *, lock: bool
     ) -> None:
-        """`plan`: the ledger of an earlier survey of all steps. `keeps_keys` tells whether a table's missing rows must
-        have been deleted. `finds_reinserted`: compare deleted rows too, which costs a further query.
-        """
-        self._plan = plan
-        self._keeps_keys = keeps_keys
-        self._finds_reinserted = finds_reinserted
+        """Begin a pass that enters its findings in `ledger`. With `lock`, it locks the rows that it reads."""
         self._session = session
         self._constraints = constraints
         self._repeated = repeated
@@ -105,11 +98,30 @@ class RowCheck:
         self._lock = FOR_UPDATE if lock else ""
         self._tracks: dict[UndoTable, dict[Forms, _Track]] = defaultdict(dict)
         self._has_stored_tracks = False
-        self._moves: dict[int, dict[Role, list[KeyMove]]] = {}
-        self._assignments: dict[int, Assignment] = {}
+        # Of the current batch:
+        self._moves: dict[int, dict[Role, list[KeyMove]]] = {}  # by the number of their key
+        self._assignments: dict[int, Assignment] = {}  # by step
+
+    @abstractmethod
+    def _planned_rewrites(self, steps: range) -> Mapping[int, frozenset[int]]:
+        """Return for each step the columns that an earlier check has decided to leave alone."""
+
+    @abstractmethod
+    def _follow_rewrites(
+        self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten
+    ) -> _Rewritten:
+        """Return the columns of a row that were written again after the mistake, as far as this step shows them."""
+
+    @abstractmethod
+    def _missing_rows_are_deleted(self, table: UndoTable) -> bool:
+        """Return whether a row that its key does not find needs no undo. Otherwise it is a conflict."""
+
+    @abstractmethod
+    def _reinserted(self, group: Group) -> list[int]:
+        """Return the indexes of those deletes whose rows are known to exist again, with exactly their old values."""
 
     def add(self, groups: Iterable[Group], *, trace_all: bool = False) -> dict[int, Assignment]:
-        """RowCheck a batch. Return how to undo each traced update; the others get their group's changed columns."""
+        """Check a batch. Return how to undo each traced update; the others get their group's changed columns."""
         self._store_tracks()
         self._moves = defaultdict(lambda: defaultdict(list))
         self._assignments = {}
@@ -124,163 +136,182 @@ class RowCheck:
             self._constraints.enter(self._ledger, rule, moves, lock=bool(self._lock))
         return self._assignments
 
-    def unexpected_table(self) -> UndoTable | None:
-        """Return a table whose traced rows are not as predicted, after the only batch of this survey was undone."""
-        for table, tracks in self._tracks.items():
-            found = self._fetch(table, tracks)
-            for key, track in tracks.items():
-                rows = found.get(key, [])
-                if len(rows) != track.found - track.used + len(track.rows):
-                    return table
-                for (_, expected, _), row in zip(track.rows, rows, strict=False):
-                    if any(form not in (row[position], _UNKNOWN) for position, form in expected.items()):
-                        return table
-        return None
-
-    def _check_together(self, group: Group) -> np.typing.NDArray[np.bool_]:
-        """Enter the changes that need no tracing, and return which of them do."""
+    def _check_together(self, group: Group) -> Bools:
+        """Enter the changes that need no tracing, and return for each change whether it does."""
         table = group.table
         is_traced = self._repeated.among(group)
-        written = table.with_results(group.changed, group.run.table)
-        is_update = group.before is not None and group.after is not None
-        if is_update and any(formula.inputs & table.mixed for formula in table.formulas_of(group.changed)):
-            return np.ones_like(is_traced)
-        ends = [
-            end for end in self._constraints.ends[table.name] if not is_update or written.intersection(end.positions)
-        ]
+        if group.is_update and any(formula.inputs & table.mixed for formula in table.formulas_of(group.changed)):
+            return np.ones_like(is_traced)  # neither image has the value that a generated column will get
+        ends = self._affected_keys(group)
         if group.after is not None and not is_traced.all():
-            inputs = (formula.inputs for formula in table.formulas_of(group.changed))
-            compared = sorted(group.changed.union(table.key, *inputs, *(end.positions for end in ends)))
-            keys = group.after.forms(table.key)
-            fields = table.fields_at(compared)
-            found = set(table.lookup.rows(self._session, keys, fields, self._lock))
-            is_traced |= ~np.fromiter(map(found.__contains__, group.after.forms(compared)), np.bool_, len(keys))
+            is_traced |= ~self._find_unchanged(group, ends)
         is_plain = ~is_traced
-        if group.after is None and self._finds_reinserted and not table.lookup.is_scan:
+        if group.after is None:
             for row in self._reinserted(group):
                 if is_plain[row]:
                     is_plain[row] = False
-                    self._ledger.add_needless(group.steps[row], group.steps[row], Needless.RESTORED)
+                    step = group.steps[row]
+                    self._ledger.add_needless(step, chain=step, reason=Needless.RESTORED)
         if ends and is_plain.any():
-            plain = group.subset(np.flatnonzero(is_plain).tolist())
-            for rule, role, positions in ends:
-                old, new = (images.forms(positions) if images else () for images in (plain.after, plain.before))
-                moves = self._moves[rule][role]
-                for values, others, delta in ((old, new, -1), (new, old, 1)):
-                    pairs = zip(values, others or repeat(()), plain.steps, strict=False)
-                    moves += [
-                        (own, step, step, delta) for own, other, step in pairs if own != other and NULL not in own
-                    ]
+            self._add_plain_moves(group.subset(np.flatnonzero(is_plain).tolist()), ends)
         return is_traced
 
-    def _reinserted(self, group: Group) -> list[int]:
-        """Return the indexes of the deleted rows that exist again, with exactly their old values."""
-        assert group.before is not None
+    def _affected_keys(self, group: Group) -> list[KeyEnd]:
+        """Return the table's unique and foreign keys. For updates, only those that have a column that is written."""
+        ends = self._constraints.ends[group.table.name]
+        if not group.is_update:
+            return ends
+        written = group.table.with_results(group.changed, group.run.table)
+        return [end for end in ends if written.intersection(end.positions)]
+
+    def _find_unchanged(self, group: Group, ends: Sequence[KeyEnd]) -> Bools:
+        """Return for each insert or update whether the server has its row as it left it, in the columns that matter."""
+        assert group.after is not None
         table = group.table
-        old = group.before
-        found = set(table.lookup.rows(self._session, old.forms(table.key), table.fields_at(table.plain), self._lock))
-        return [row for row, forms in enumerate(old.forms(table.plain)) if forms in found]
+        inputs = (formula.inputs for formula in table.formulas_of(group.changed))
+        compared = sorted(group.changed.union(table.key, *inputs, *(end.positions for end in ends)))
+        keys = group.after.forms(table.key)
+        found = set(table.lookup.rows(self._session, keys, table.fields_at(compared), self._lock))
+        return np.fromiter(map(found.__contains__, group.after.forms(compared)), np.bool_, len(keys))
+
+    def _add_plain_moves(self, group: Group, ends: Sequence[KeyEnd]) -> None:
+        """Note which values of keys the undo of some untraced changes takes away, and which it brings back.
+
+        Each of these changes is the only one to its row, so its step is also its chain.
+        """
+        for rule, role, positions in ends:
+            present = group.after.forms(positions) if group.after else []
+            restored = group.before.forms(positions) if group.before else []
+            moves = self._moves[rule][role]
+            for values, others, delta in ((present, restored, -1), (restored, present, 1)):
+                pairs = zip(values, others or repeat(()), group.steps, strict=False)
+                moves += [(own, step, step, delta) for own, other, step in pairs if own != other and NULL not in own]
 
     def _trace(self, table: UndoTable, changes: Sequence[_Traced]) -> None:
+        """Fetch the rows of some changes, which are newest first, and undo the changes one by one in memory."""
         keys = {_key(table, row) for change in changes for row in (change.before, change.after) if row is not None}
         found = self._fetch(table, keys)
-        planned = self._plan.rewritten(range(changes[-1].step, changes[0].step + 1)) if self._plan else {}
+        planned = self._planned_rewrites(range(changes[-1].step, changes[0].step + 1))
         for change in changes:
-            step, _, before, after, _ = change
-            chain = step
-            row = None
-            result = before
-            rewritten = _UNTOUCHED
-            if after is not None:
-                track = self._track(table, _key(table, after), found)
-                if track.rows:
-                    chain, row, rewritten = track.rows.pop()
-                elif track.used < len(rows := found.get(_key(table, after), ())):
-                    row = rows[track.used]
-                    track.used = track.used + 1
-                track.freed_by, track.was_gone = chain if before is None else None, row is None
-                if row is not None:
-                    if self._plan is None:
-                        rewritten = self._follow_rewrites(table, chain, change, row, rewritten)
-                    result = self._take_back(table, chain, change, row, planned.get(step, rewritten.columns))
-                elif (before is None or _key(table, before) == _key(table, after)) and self._keeps_keys(table):
-                    self._ledger.add_needless(step, chain, Needless.DELETED)
-                    continue
-                else:
-                    self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
-            if result is not None:
-                track = self._track(table, _key(table, result), found)
-                if after is None and track.freed_by is not None and not table.lookup.is_scan:
-                    chain = track.freed_by  # the mistake has replaced the row
-                    if track.was_gone:  # only the user knows whether that delete was meant for the old row too
-                        self._ledger.add_row_conflict(Conflict(chain, chain, ConflictKind.ROW_GONE, ""))
-                track.freed_by = None
-                track.rows.append((chain, result, rewritten))
-            if chain != step:
-                self._ledger.link(step, chain)
-            self._add_moves(table, step, chain, row, result)
+            self._trace_change(table, change, found, planned.get(change.step))
         self._session.tick()
 
-    def _follow_rewrites(
-        self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten
-    ) -> _Rewritten:
-        """Add an update to what the newer steps of its row have found, and enter the result so far in the ledger."""
-        step, _, before, after, changed = change
-        if before is None or after is None:
-            return newer
-        own = {at for at in _compared(table, changed) if at in newer.columns or row[at] != after[at]}
-        if not own:
-            return newer
-        wrong = newer.wrong - own | {at for at in own if row[at] != before[at]}
-        for rule, role, positions in self._constraints.ends[table.name]:
-            if role is Role.HOLDER and self._constraints.rules[rule].is_foreign and not wrong.isdisjoint(positions):
-                return newer  # a conflict at once, whose moves show the ledger that the parent does not come back
-        found = _Rewritten(newer.step if newer.columns else step, newer.columns | own, wrong)
-        self._ledger.add_rewritten(step, own)
-        self._ledger.suspect(chain, _clash(table, chain, found.step, wrong) if wrong else None)
-        return found
+    def _trace_change(
+        self, table: UndoTable, change: _Traced, found: Mapping[Forms, Sequence[_Row]], planned: frozenset[int] | None
+    ) -> None:
+        """Undo one change in memory, and enter its chain, its moves and any conflict.
 
-    def _take_back(self, table: UndoTable, chain: int, change: _Traced, row: _Row, left: frozenset[int]) -> _Row | None:
-        """Return a row after the undo of an insert or an update, in which the columns `left` are not written."""
+        `found` has the server's rows by key. `planned` has the columns to leave alone, if an earlier check has any.
+        """
+        step = change.step
+        chain = step
+        row = None  # as it is before the undo of this change
+        result = change.before  # and as it is afterwards
+        rewritten = _UNTOUCHED
+        if change.after is not None:
+            chain, row, rewritten = self._take_row(table, change, found)
+            if row is not None:
+                rewritten = self._follow_rewrites(table, chain, change, row, rewritten)
+                untouched = rewritten.columns if planned is None else planned
+                result = self._take_back(table, chain, change, row, untouched)
+            elif not _changes_key(table, change) and self._missing_rows_are_deleted(table):
+                self._ledger.add_needless(step, chain, Needless.DELETED)
+                return
+            else:
+                self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
+        if result is not None:
+            track = self._track(table, _key(table, result), found)
+            if change.after is None and track.freed_by is not None and not table.lookup.is_scan:
+                chain = track.freed_by  # the mistake has deleted the row, and then inserted another with its key
+                if track.was_gone:  # only the user knows whether the later delete was meant for the old row too
+                    self._ledger.add_row_conflict(Conflict(chain, chain, ConflictKind.ROW_GONE, ""))
+            track.freed_by = None
+            track.rows.append((chain, result, rewritten))
+        if chain != step:
+            self._ledger.link(step, chain)
+        self._add_moves(table, step, chain, row, result)
+
+    def _take_row(
+        self, table: UndoTable, change: _Traced, found: Mapping[Forms, Sequence[_Row]]
+    ) -> tuple[int, _Row | None, _Rewritten]:
+        """Take the row that an insert or an update has left from the track of its key. It is None if it is gone.
+
+        That is the row as the undo of a newer step leaves it, or else one of the server's. Also return its chain, and
+        the columns in which its newer steps have met later writes.
+        """
+        assert change.after is not None
+        key = _key(table, change.after)
+        track = self._track(table, key, found)
+        on_server = found.get(key, ())
+        chain = change.step
+        row = None
+        rewritten = _UNTOUCHED
+        if track.rows:
+            chain, row, rewritten = track.rows.pop()
+        elif track.used < len(on_server):
+            row = on_server[track.used]
+            track.used += 1
+        track.freed_by = chain if change.before is None else None  # the undo of an insert frees the key
+        track.was_gone = row is None
+        return chain, row, rewritten
+
+    def _take_back(
+        self, table: UndoTable, chain: int, change: _Traced, row: _Row, untouched: frozenset[int]
+    ) -> _Row | None:
+        """Return a row after the undo of an insert or an update, which does not write the `untouched` columns.
+
+        If later work is in the way, enter the conflict, and go on as if the whole old row were back.
+        """
         step, _, before, after, _ = change
-        if changed := self._changed_again(table, change, row, left):
+        if changed := self._changed_again(table, change, row, untouched):
             self._ledger.add_row_conflict(_clash(table, chain, step, changed))
         elif before is not None and after is not None:
-            if left and not self._assignments[step].columns:
+            if untouched and not self._assignments[step].columns:
                 self._ledger.add_needless(step, chain, Needless.RESTORED)
             return self._merge(table, step, row, before, after)
         return before
 
-    def _changed_again(self, table: UndoTable, change: _Traced, row: _Row, left: frozenset[int]) -> Collection[int]:
+    def _changed_again(
+        self, table: UndoTable, change: _Traced, row: _Row, untouched: frozenset[int]
+    ) -> Collection[int]:
         """Return the columns whose later values keep a change from being undone. Or else note how to undo it."""
-        step, mapped, before, after, changed = change
-        assert after is not None
-        later = {position for position in table.plain if row[position] != after[position]} | left
-        if before is None:
+        assert change.after is not None
+        later = {position for position in table.plain if row[position] != change.after[position]} | untouched
+        if change.before is None:  # the undo of an insert would delete any later value
             return later - table.kept
-        if clashing := (later - left) & _compared(table, changed):
+        if clashing := (later - untouched) & _compared(table, change.changed):
             return clashing
-        undone = changed - later
+        return self._assign(table, change, later)
+
+    def _assign(self, table: UndoTable, update: _Traced, later: set[int]) -> Collection[int]:
+        """Note how to undo an update while the `later` columns keep their values, and return no columns.
+
+        A generated column or a CHECK may depend on both kinds of column, so that the server has to compute it again.
+        Where that is impossible, return those of the `later` columns that are in the way.
+        """
+        undone = update.changed - later
         stale = [formula for formula in table.formulas_of(undone) if formula.inputs & (later | table.mixed)]
         if not stale:
-            self._assignments[step] = Assignment(table.with_results(undone, mapped))
+            self._assignments[update.step] = Assignment(table.with_results(undone, update.mapped))
             return ()
         results = [formula.position for formula in stale]
-        is_derived = None not in results and self._session.dialect.derives_columns_of_row_events
-        if any(position in table.key for position in results) or (table.may_have_triggers and not is_derived):
+        has_check = None in results
+        needs_sql = has_check or not self._session.dialect.derives_columns_of_row_events
+        if any(position in table.key for position in results) or (needs_sql and table.may_have_triggers):
             inputs = {position for formula in stale for position in formula.inputs}
             if inputs & table.mixed:
                 raise CannotUndoError(
                     f"a generated column or a CHECK of {table.name} depends on {', '.join(table.names(inputs))}, and "
-                    "the table's key or triggers keep it from being computed again. Choose all of those, or none",
+                    "the table's key or triggers keep it from being computed again",
                     Obstacle.GENERATED_COLUMN,
+                    advice="Choose all of those, or none",
                 )
             return later & inputs
-        self._assignments[step] = Assignment(undone, is_sql=not is_derived)
+        self._assignments[update.step] = Assignment(undone, is_sql=needs_sql)
         return ()
 
     def _merge(self, table: UndoTable, step: int, row: _Row, before: _Row, after: _Row) -> _Row:
-        """Return a row after the undo of an update."""
+        """Return a row after the undo of an update. A generated column is known only if all its inputs are the old."""
         columns = self._assignments[step].columns
         result = row | {position: before[position] for position in columns if position in before}
         for position, inputs in table.formulas_of(columns):
@@ -292,13 +323,22 @@ class RowCheck:
         return result
 
     def _add_moves(self, table: UndoTable, step: int, chain: int, old: _Row | None, new: _Row | None) -> None:
+        """Note which values of keys a traced step takes away and brings back, as it replaces `old` with `new`.
+
+        A value with a NULL takes no part in a key. One with a generated column that only the server can compute is left
+        out too. If it is a duplicate, the server rejects its batch, and the row becomes a conflict then.
+        """
         for rule, role, positions in self._constraints.ends[table.name]:
-            values = [tuple(row[position] for position in positions) if row else (NULL,) for row in (old, new)]
-            for value, delta in zip(values, (-1, 1), strict=True):
-                if values[0] != values[1] and NULL not in value and _UNKNOWN not in value:
+            removed = _key_value(old, positions)
+            added = _key_value(new, positions)
+            if removed == added:
+                continue
+            for value, delta in ((removed, -1), (added, 1)):
+                if NULL not in value and _UNKNOWN not in value:
                     self._moves[rule][role].append((value, step, chain, delta))
 
     def _fetch(self, table: UndoTable, keys: Collection[Forms]) -> dict[Forms, list[_Row]]:
+        """Return the server's rows by key. Only in a table without a key can there be several, which are equal."""
         found: dict[Forms, list[_Row]] = {}
         for forms in table.lookup.rows(self._session, keys, list(table.fields.values()), self._lock):
             row = dict(zip(table.fields, forms, strict=True))
@@ -308,6 +348,7 @@ class RowCheck:
         return found
 
     def _track(self, table: UndoTable, key: Forms, found: Mapping[Forms, Sequence[_Row]]) -> _Track:
+        """Return the track of a key: from memory, from the ledger, or a new one with the rows that were `found`."""
         tracks = self._tracks[table]
         if key not in tracks:
             stored = self._ledger.stored_track(_track_name(table, key)) if self._has_stored_tracks else None
@@ -315,6 +356,7 @@ class RowCheck:
         return tracks[key]
 
     def _store_tracks(self) -> None:
+        """Move all tracks to the ledger if they take too much memory."""
         if sum(len(tracks) * len(table.fields) for table, tracks in self._tracks.items()) > _TRACKED_FORMS:
             for table, tracks in self._tracks.items():
                 self._ledger.store_tracks((_track_name(table, key), pickle.dumps(one)) for key, one in tracks.items())
@@ -322,23 +364,155 @@ class RowCheck:
             self._has_stored_tracks = True
 
 
+class FirstCheck(RowCheck):
+    """The check of all steps, before any is undone. It takes no locks, and decides which steps need no undo."""
+
+    def __init__(
+        self,
+        session: DbaSession,
+        constraints: Constraints,
+        repeated: RepeatedKeys,
+        ledger: Ledger,
+        *,
+        keeps_keys: Callable[[UndoTable], bool],
+        finds_reinserted: bool,
+    ) -> None:
+        """Begin the check.
+
+        :param keeps_keys: tells whether no row of a table can have got another key, so that a missing one was deleted
+        :param finds_reinserted: also look for deleted rows that someone has put back, which costs a further query
+        """
+        super().__init__(session, constraints, repeated, ledger, lock=False)
+        self._keeps_keys = keeps_keys
+        self._finds_reinserted = finds_reinserted
+
+    def _planned_rewrites(self, steps: range) -> Mapping[int, frozenset[int]]:  # noqa: ARG002
+        return {}
+
+    def _missing_rows_are_deleted(self, table: UndoTable) -> bool:
+        return self._keeps_keys(table)
+
+    def _reinserted(self, group: Group) -> list[int]:
+        assert group.before is not None
+        table = group.table
+        if not self._finds_reinserted or table.lookup.is_scan:
+            return []
+        old = group.before
+        found = set(table.lookup.rows(self._session, old.forms(table.key), table.fields_at(table.plain), self._lock))
+        return [row for row, forms in enumerate(old.forms(table.plain)) if forms in found]
+
+    def _follow_rewrites(
+        self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten
+    ) -> _Rewritten:
+        """Add an update to what the newer steps of its row have found, and enter the result so far in the ledger.
+
+        A column that was written again, but lacks this update's old value, makes the chain a suspect. An older update
+        clears that suspicion if the column has the value from before that one.
+        """
+        step, _, before, after, changed = change
+        if before is None or after is None:
+            return newer
+        own = {at for at in _compared(table, changed) if at in newer.columns or row[at] != after[at]}
+        if not own:
+            return newer
+        wrong = (newer.wrong - own) | {at for at in own if row[at] != before[at]}
+        if self._is_referenced(table, wrong):
+            return newer  # a conflict at once, whose moves show the ledger that the parent does not come back
+        found = _Rewritten(newer.step if newer.columns else step, newer.columns | own, wrong)
+        self._ledger.add_rewritten(step, own)
+        self._ledger.suspect(chain, _clash(table, chain, found.step, wrong) if wrong else None)
+        return found
+
+    def _is_referenced(self, table: UndoTable, columns: frozenset[int]) -> bool:
+        """Return whether a foreign key refers to one of these columns."""
+        return any(
+            role is Role.HOLDER and self._constraints.rules[rule].is_foreign and not columns.isdisjoint(positions)
+            for rule, role, positions in self._constraints.ends[table.name]
+        )
+
+
+class Recheck(RowCheck):
+    """A further check, just before steps are undone or shown. Any difference from the plan is a conflict."""
+
+    def __init__(
+        self,
+        session: DbaSession,
+        constraints: Constraints,
+        repeated: RepeatedKeys,
+        ledger: Ledger,
+        *,
+        plan: Ledger,
+        lock: bool,
+    ) -> None:
+        """Begin the check. `plan` is the ledger of the `FirstCheck`."""
+        super().__init__(session, constraints, repeated, ledger, lock=lock)
+        self._plan = plan
+
+    def unexpected_table(self) -> UndoTable | None:
+        """Return a table whose traced rows are not as predicted, after the only batch of this check was undone."""
+        for table, tracks in self._tracks.items():
+            found = self._fetch(table, tracks)
+            for key, track in tracks.items():
+                rows = found.get(key, [])
+                if len(rows) != track.found - track.used + len(track.rows):
+                    return table
+                for (_, expected, _), row in zip(track.rows, rows, strict=False):
+                    if any(form not in (row[position], _UNKNOWN) for position, form in expected.items()):
+                        return table
+        return None
+
+    def _planned_rewrites(self, steps: range) -> Mapping[int, frozenset[int]]:
+        return self._plan.rewritten(steps)
+
+    def _missing_rows_are_deleted(self, table: UndoTable) -> bool:  # noqa: ARG002
+        return False
+
+    def _reinserted(self, group: Group) -> list[int]:  # noqa: ARG002
+        return []
+
+    def _follow_rewrites(
+        self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten  # noqa: ARG002
+    ) -> _Rewritten:  # fmt: skip
+        return newer
+
+
 def _compared(table: UndoTable, changed: frozenset[int]) -> frozenset[int]:
     """Return the columns of an update in which a later value can be a conflict. A later time of ON UPDATE
     CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
     """
-    return changed - table.auto_updated if table.is_narrowed else changed - table.auto_updated or changed
+    others = changed - table.auto_updated
+    if others or table.is_narrowed:
+        return others
+    return changed  # the update has changed nothing else, so it has set that time on purpose
+
+
+def _changes_key(table: UndoTable, change: _Traced) -> bool:
+    """Return whether a change is an update that has given its row another key."""
+    if change.before is None or change.after is None:
+        return False
+    return _key(table, change.before) != _key(table, change.after)
+
+
+def _key_value(row: _Row | None, positions: Sequence[int]) -> Forms:
+    """Return a row's value of a unique or foreign key. No row counts as NULL, which takes no part in a key."""
+    return tuple(row[position] for position in positions) if row else (NULL,)
 
 
 def _clash(table: UndoTable, chain: int, step: int, positions: Collection[int]) -> Conflict:
+    """Return the conflict of a row in which some columns were changed again after the mistake."""
     names = table.names(positions)
     columns = json.dumps([column_name(table.name, name) for name in names])
     return Conflict(chain, step, ConflictKind.CHANGED, ", ".join(names), columns)
 
 
 def _whole_rows(group: Group) -> Iterator[_Traced]:
+    """Return the changes of a group one by one, each with the forms of all columns."""
+
     def rows(images: Images | None) -> Iterable[_Row | None]:
+        if images is None:
+            return repeat(None)
         positions = group.table.fields
-        return (dict(zip(positions, row, strict=True)) for row in images.forms(positions)) if images else repeat(None)
+        return (dict(zip(positions, row, strict=True)) for row in images.forms(positions))
 
     return map(_Traced, group.steps, repeat(group.run.table), rows(group.before), rows(group.after), group.changes())
 

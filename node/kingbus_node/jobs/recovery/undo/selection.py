@@ -5,6 +5,8 @@
    A server logs them in the same statement, and maps their tables after the statement's own.
 3. A spare server shows only the net effect of a transaction on a table. So that must be selected whole, or not at all.
 4. A table that --keep-table names is never changed.
+
+The decisions are made for the shape of a statement, which is the list of the tables that it has changed, and how.
 """
 
 from __future__ import annotations
@@ -25,7 +27,11 @@ class InseparableError(CannotUndoError):
 
 
 class Selection:
-    """Methods raise ServerError and InseparableError."""
+    """Knows which tables are selected in each transaction. Methods raise ServerError and InseparableError.
+
+    At first, those are only the named tables. `follow_statements` and `follow_cascades` add the effects of their
+    changes.
+    """
 
     def __init__(
         self,
@@ -36,7 +42,10 @@ class Selection:
         *,
         with_effects: bool,
     ) -> None:
-        """`with_effects` is false for chosen columns: the binlog does not say which column a trigger has reacted to."""
+        """Take the patterns of --table and of --keep-table, and the kinds of --type. Without any, all are selected.
+
+        `with_effects` is false for chosen columns: the binlog does not say which column a trigger has reacted to.
+        """
         self._source = source
         self._tables = tables
         self._kept = kept
@@ -47,20 +56,28 @@ class Selection:
         self._effects: dict[str, set[TableName]] = {}  # by transaction, the tables that its selected changes reach
         self._reached: set[TableName] = set()  # by any transaction
         self._left_out: dict[str, set[TableName]] = {}  # the tables that only changes of other types reach
-        self._keys_to, self._has_triggers = cache(self._read_keys_to), cache(self._may_have_triggers)
+        self._keys_to = cache(self._read_keys_to)
+        self._has_triggers = cache(self._may_have_triggers)
 
     @property
     def key(self) -> list[str]:
-        """Identifies the tables that a spare server has to compare. It is empty if those are all."""
+        """Identifies the tables that a spare server has to compare, and is stored there. It is empty for all tables."""
         options = {"table": self._tables, "keep": self._kept}
         words = [repr((name, one.database.pattern, one.table.pattern)) for name in options for one in options[name]]
-        return sorted([*words, *map(str, self._kinds), f"effects {self._with_effects}"]) if words else []
+        if not words:
+            return []
+        return sorted([*words, *map(str, self._kinds), f"effects {self._with_effects}"])
+
+    @property
+    def _follows_effects(self) -> bool:
+        """Whether only some changes are selected, so that the effects of those have to be told from the others."""
+        return self._with_effects and bool(self._tables or self._kinds)
 
     def wants(self, table: TableName, original: OriginalTransaction | None = None) -> bool:
         """Return whether a table has selected changes of a transaction, or by default of any."""
         if self._is_kept(table):
             return False
-        if table.database is None and self._tables:
+        if table.database is None and self._tables:  # a statement that names no table, such as GRANT
             return False
         if original is None:
             return self._is_named(table) or bool(self._whole) or table in self._reached
@@ -72,48 +89,75 @@ class Selection:
         """Select the logged changes, and remove the transactions that only have other types of change. Return whether
         the transactions must be read again, because they have selected changes in tables that were passed over.
         """
-        if not self._with_effects or not (self._tables or self._kinds):
+        if not self._follows_effects:
             return False
         remaining = []
         for original in originals:
             selected, others = self._split(original)
-            if selected or not any(self._is_named(table) for table, _ in others):
+            if selected or not self._has_named_table(others):
                 remaining.append(original)
-            if selected and not others and not original.transaction.has_ddl and all(all(one) for one, _ in selected):
+            if not others and _can_select_whole(original, selected):
                 self._whole.add(original.name)
-                continue
-            self._add_effects(original, _tables(selected))
-            for part in (part for part in original.parts.values() if part.table in _tables(others)):
+            else:
+                self._add_effects(original, _tables(selected))
+                self._divide_parts(original, _tables(others))
+        originals[:] = remaining
+        return any(self.wants(table, original) for original in originals for table in original.other_tables)
+
+    def _divide_parts(self, original: OriginalTransaction, tables: Collection[TableName]) -> None:
+        """Note which of a transaction's changes are selected in some `tables`, which also have changes that are not."""
+        for part in original.parts.values():
+            if part.table in tables:
                 part.selected = {
                     shape: frozenset(kind for table, kind in self._selected[shape] if table == part.table)
                     for _, shape in part.statements
                 }
-        originals[:] = remaining
-        return any(self.wants(table, original) for original in originals for table in original.other_tables)
 
     def follow_cascades(self, incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> None:
-        """Select the changes that only a spare server can show. `incomplete` is the result of `find_incomplete`."""
-        for original, lacking in incomplete.items() if self._with_effects and (self._tables or self._kinds) else ():
-            if original.name in self._whole or original.transaction.has_ddl:
+        """Select the changes that only a spare server can show.
+
+        `incomplete` has the transactions that need one, each with the tables whose rows its events do not have whole.
+        """
+        if not self._follows_effects:
+            return
+        for original, lacking in incomplete.items():
+            if original.name not in self._whole and not original.transaction.has_ddl:
+                self._follow_cascades_of(original, lacking)
+
+    def _follow_cascades_of(self, original: OriginalTransaction, lacking: Collection[TableName]) -> None:
+        """Select the tables to which a transaction's selected changes may have cascaded.
+
+        Refuse if the spare server has to compare a table that both selected and other changes may have reached. That is
+        allowed only for a named table, and only if --type has left out nothing.
+        """
+        selected, others = self._split(original)
+        is_narrowed_by_type = self._has_named_table(others)
+        if others:
+            self._check_unlogged_triggers(original, is_narrowed_by_type=is_narrowed_by_type)
+        own_cascades = self._cascaded(selected)
+        other_cascades = self._cascaded(others)
+        reached_by_selected = own_cascades | _tables(selected)
+        reached_by_others = other_cascades | _tables(others)
+        compared = {*own_cascades, *other_cascades, *lacking}
+        for table in sorted(reached_by_selected & reached_by_others & compared):
+            if not self._is_kept(table) and (is_narrowed_by_type or not self._is_named(table)):
+                raise _inseparable(original, str(table))
+        self._add_effects(original, own_cascades)
+        if is_narrowed_by_type:
+            self._left_out[original.name] = reached_by_others - reached_by_selected
+
+    def _check_unlogged_triggers(self, original: OriginalTransaction, *, is_narrowed_by_type: bool) -> None:
+        """Refuse a part of a transaction if a change in statement format may have run triggers, which it hides."""
+        for shape in original.statements:
+            if not shape.is_text:
                 continue
-            selected, others = self._split(original)
-            by_type = any(self._is_named(table) for table, _ in others)
-            for shape in (shape for shape in original.statements if shape.is_text and others):
-                for table in _tables(shape.changes if by_type else self._selected[shape]):
-                    if all(table) and self._has_triggers(table):
-                        raise _inseparable(original, f"the tables that the triggers of {table} write")
-            own = self._cascaded(selected)
-            foreign = self._cascaded(others)
-            reached = own | _tables(selected)
-            shared = foreign | _tables(others)
-            for table in sorted(reached & shared & {*own, *foreign, *lacking}):
-                if not self._is_kept(table) and (by_type or not self._is_named(table)):
-                    raise _inseparable(original, str(table))
-            self._add_effects(original, own)
-            if by_type:
-                self._left_out[original.name] = shared - reached
+            changes = shape.changes if is_narrowed_by_type else self._selected[shape]
+            for table in _tables(changes):
+                if _is_single(table) and self._has_triggers(table):
+                    raise _inseparable(original, f"the tables that the triggers of {table} write")
 
     def _add_effects(self, original: OriginalTransaction, tables: Iterable[TableName]) -> None:
+        """Select some tables in one transaction, although --table does not name them."""
         for table in tables:
             if not self._is_named(table):
                 self._effects.setdefault(original.name, set()).add(table)
@@ -131,24 +175,45 @@ class Selection:
         return selected, others
 
     def _select(self, shape: StatementShape, original: OriginalTransaction) -> frozenset[TableKind]:
+        """Return the selected changes of a statement: those of the named tables and types, and their effects."""
         selected: set[TableKind] = set()
         tables = list(dict.fromkeys(table for table, _ in shape.changes))
         for number, table in enumerate(tables):
             if not self._is_named(table):
                 continue
             own = {change for change in shape.changes if change[0] == table}
-            named = {change for change in own if not self._kinds or change[1] in self._kinds}
-            if shape.is_text:  # whose types are only those that it may have
-                selected |= own if named else set()
+            named = self._of_named_types(own)
+            if shape.is_text:  # its types are only those that it may have, so one of them selects all
+                if named:
+                    selected |= own
                 continue
             selected |= named
             effects = tables[number + 1 :]
             if effects and (self._has_triggers(table) or self._keys_to(table)):
-                if named and named != own and not all(map(self._is_kept, effects)):  # as after REPLACE
-                    raise _inseparable(original, ", ".join(map(str, effects)))
-                selected |= {change for change in shape.changes if named and change[0] in effects}
+                # The remaining tables have changed because of this one, so they are selected if and only if it is.
+                if named:
+                    selected |= self._select_effects(shape, original, effects, is_cause_whole=named == own)
                 break
         return frozenset(selected)
+
+    def _of_named_types(self, changes: set[TableKind]) -> set[TableKind]:
+        return {(table, kind) for table, kind in changes if not self._kinds or kind in self._kinds}
+
+    def _select_effects(
+        self,
+        shape: StatementShape,
+        original: OriginalTransaction,
+        effects: Sequence[TableName],
+        *,
+        is_cause_whole: bool,
+    ) -> set[TableKind]:
+        """Return a statement's changes to the tables `effects`, which its triggers or foreign keys have made.
+
+        Refuse if only some of the changes that have caused them are selected, such as the deletes of a REPLACE.
+        """
+        if not is_cause_whole and not all(map(self._is_kept, effects)):
+            raise _inseparable(original, ", ".join(map(str, effects)))
+        return {(table, kind) for table, kind in shape.changes if table in effects}
 
     def _cascaded(self, changes: Iterable[TableKind]) -> set[TableName]:
         """Return the tables to which the source's foreign keys may pass some changes on."""
@@ -156,7 +221,9 @@ class Selection:
         found = set[TableKind]()
         while waiting:
             parent, kind = waiting.pop()
-            for key in self._keys_to(parent) if all(parent) else ():
+            if not _is_single(parent):
+                continue
+            for key in self._keys_to(parent):
                 if (key.on_delete and kind is ChangeKind.DELETE) or (key.on_update and kind is ChangeKind.UPDATE):
                     new = {(key.child, kind), (key.child, ChangeKind.UPDATE)} - found  # SET NULL updates the child
                     waiting += new
@@ -164,20 +231,37 @@ class Selection:
         return _tables(found)
 
     def _is_named(self, table: TableName) -> bool:
+        """Return whether --table names a table. Without that option, every table counts as named."""
         return not self._tables or any(pattern.may_match(table) for pattern in self._tables)
 
+    def _has_named_table(self, changes: Iterable[TableKind]) -> bool:
+        return any(self._is_named(table) for table, _ in changes)
+
     def _is_kept(self, table: TableName) -> bool:
-        return all(table) and any(pattern.may_match(table) for pattern in self._kept)
+        """Return whether --keep-table names a table."""
+        return _is_single(table) and any(pattern.may_match(table) for pattern in self._kept)
 
     def _read_keys_to(self, parent: TableName) -> list[ForeignKey]:
+        """Return the source's foreign keys that pass the deletes or updates of a table on to its children."""
         keys = read_foreign_keys(self._source, [parent], may_list=self._source.grants.has("PROCESS"))
         acting = (key for key in keys if key.on_delete or key.on_update)
         return [key for key in acting if str(key.parent).lower() == str(parent).lower()]
 
     def _may_have_triggers(self, table: TableName) -> bool:
+        """Return whether a table has triggers, or may have had some that the source cannot show."""
         source = self._source  # which hides triggers from an account without the privilege
         is_unknown = not source.grants.has("TRIGGER", f"{table.database}.*") or read_table(source, table) is None
         return is_unknown or has_triggers(source, table)
+
+
+def _can_select_whole(original: OriginalTransaction, selected: Collection[TableKind]) -> bool:
+    """Return whether a transaction has selected changes, all to known tables, and no DDL."""
+    return bool(selected) and not original.transaction.has_ddl and all(_is_single(table) for table, _ in selected)
+
+
+def _is_single(table: TableName) -> bool:
+    """Return whether a name means one table. It can also stand for a whole database, or for any table."""
+    return all(table)
 
 
 def _tables(changes: Iterable[TableKind]) -> set[TableName]:

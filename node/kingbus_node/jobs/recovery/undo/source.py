@@ -17,6 +17,8 @@ from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.history import check_history
 from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 
 _ARRIVAL_WAIT: Final = 20.0  # seconds
 
@@ -36,9 +38,9 @@ def check_source(session: DbaSession, cluster: ClusterView) -> None:
     comparison = compare(read_gtids(session).executed, cluster.state)
     if missing := comparison.missing(deleted_domains=_other_domains(session, cluster)):
         raise OperationError(
-            f"{address} lacks transactions that the cluster has ({missing}): it is a copy of the source, or was reset. "
-            "See `kingbus status`",
+            f"{address} lacks transactions that the cluster has ({missing}): it is a copy of the source, or was reset",
             Reason.POSITION,
+            advice=Message("See ", suggest("status")),
         )
     check_history(cluster.binlogs.read_from_gtid, cluster.state, session.login, address)
 
@@ -55,9 +57,9 @@ def check_writable(session: DbaSession) -> None:
     """Raise OperationError if the server is read-only. An administrator could write there, but must not."""
     if read_variable(session, "read_only") not in ("0", "OFF"):
         raise OperationError(
-            f"{session.address} is read-only, so it is a replica, or is being replaced. Run the command again when "
-            "`kingbus status` shows a source that takes writes",
+            f"{session.address} is read-only, so it is a replica, or is being replaced",
             Reason.IN_USE,
+            advice=Message("Run the command again when ", suggest("status"), " shows a source that takes writes"),
         )
 
 
@@ -87,7 +89,7 @@ def wait_for_log(session: DbaSession, cluster: ClusterView) -> None:
 
     if not session.wait_until(has_arrived, _ARRIVAL_WAIT):
         raise OperationError(
-            f"the cluster lacks the last transactions of {session.address}, among which may be DDL or an earlier undo. "
-            "Run the command again when `kingbus status` shows that it has caught up",
+            f"the cluster lacks the last transactions of {session.address}, among which may be DDL or an earlier undo",
             Reason.POSITION,
+            advice=Message("Run the command again when ", suggest("status"), " shows that it has caught up"),
         )

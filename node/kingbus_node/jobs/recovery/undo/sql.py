@@ -30,25 +30,41 @@ def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | 
     """Return the statement that undoes a change; '' if that needs none. An update is undone in those of `columns` that
     it has changed, by default in all of those.
     """
-    name = quote_table(table.name)
-    before, after = (None if image is None else change.table.values(image) for image in (change.before, change.after))
+    before = None if change.before is None else change.table.values(change.before)
+    after = None if change.after is None else change.table.values(change.after)
     if before is None:
-        return f"DELETE FROM {name} WHERE {_condition(table, after or {})}"
+        return f"DELETE FROM {quote_table(table.name)} WHERE {_condition(table, after or {})}"
     if after is None:
-        values = ", ".join(_literal(table, field, before[field.position]) for field in table.fields_at(table.plain))
-        return f"INSERT INTO {name} ({', '.join(map(quote_name, table.names(table.plain)))}) VALUES ({values})"
+        return _insert(table, before)
     undone = [at for at in table.plain if before[at] != after[at] and (columns is None or at in columns)]
+    return _update(table, before, after, undone) if undone else ""
+
+
+def _insert(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
+    """Return the INSERT that brings a deleted row back."""
+    names = ", ".join(map(quote_name, table.names(table.plain)))
+    values = ", ".join(_literal(table, field, row[field.position]) for field in table.fields_at(table.plain))
+    return f"INSERT INTO {quote_table(table.name)} ({names}) VALUES ({values})"
+
+
+def _update(
+    table: UndoTable, before: Mapping[int, bytes | None], after: Mapping[int, bytes | None], undone: Collection[int]
+) -> str:
+    """Return the UPDATE that gives the `undone` columns of the row `after` their values from `before`."""
     assignments = [
-        *(f"{quote_name(one.name)} = {_literal(table, one, before[one.position])}" for one in table.fields_at(undone)),
-        # Or the server would set it to the present time.
-        *(f"{column} = {column}" for column in map(quote_name, table.names(table.auto_updated.difference(undone)))),
+        f"{quote_name(field.name)} = {_literal(table, field, before[field.position])}"
+        for field in table.fields_at(undone)
     ]
-    return f"UPDATE {name} SET {', '.join(assignments)} WHERE {_condition(table, after)}" if undone else ""
+    # The server would set a column with ON UPDATE CURRENT_TIMESTAMP to the present time, unless it is assigned.
+    unchanged_times = map(quote_name, table.names(table.auto_updated.difference(undone)))
+    assignments += [f"{column} = {column}" for column in unchanged_times]
+    return f"UPDATE {quote_table(table.name)} SET {', '.join(assignments)} WHERE {_condition(table, after)}"
 
 
 def check_spelling(table: UndoTable, change: RowChange) -> None:
     """Raise CannotUndoError if SQL cannot spell an old value of a row."""
-    before, after = (change.table.values(image) if image else {} for image in (change.before, change.after))
+    before = change.table.values(change.before) if change.before else {}
+    after = change.table.values(change.after) if change.after else {}
     for position in table.json_columns:
         if (data := before.get(position)) and data != after.get(position) and has_sql_types(data):
             raise CannotUndoError(
@@ -59,6 +75,7 @@ def check_spelling(table: UndoTable, change: RowChange) -> None:
 
 
 def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
+    """Return the WHERE condition that finds a row. Without a key, it compares all columns exactly, and has LIMIT 1."""
     conditions = []
     for field in table.fields_at(table.key):
         name = quote_name(field.name)
@@ -75,6 +92,7 @@ def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
 
 
 def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:
+    """Return the SQL for a value from a row image. An ENUM or a SET is a number, with its members in a comment."""
     if data is None:
         return "NULL"
     if field.is_string:
@@ -86,9 +104,12 @@ def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:
         return field.literal(form)
     # The number is exact, whereas the server's list of members may have lost characters.
     members = enumerate(_MEMBER.findall(table.matched.definition.columns[field.position].declaration))
-    is_enum = field.column.type is ColumnType.ENUM
-    names = ",".join(name for at, name in members if (int(form) == at + 1 if is_enum else int(form) >> at & 1))
-    shown = re.sub(r"[^\w ,.+-]", "?", names)
+    number = int(form)
+    if field.column.type is ColumnType.ENUM:
+        names = [name for at, name in members if number == at + 1]
+    else:
+        names = [name for at, name in members if number >> at & 1]
+    shown = re.sub(r"[^\w ,.+-]", "?", ",".join(names))
     return f"{field.literal(form)} /* {shown} */"
 
 

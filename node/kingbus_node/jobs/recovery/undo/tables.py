@@ -27,7 +27,17 @@ class Formula(NamedTuple):
 
 
 class UndoTable:
-    """A table whose changes are to be undone. Columns are named by their positions in a row image."""
+    """A table whose changes are to be undone. Columns are named by their positions in a row image.
+
+    :ivar fields: the columns that are both stored and logged
+    :ivar plain: those of them that are not generated
+    :ivar auto_updated: those with ON UPDATE CURRENT_TIMESTAMP
+    :ivar key: the columns by which a row is found: those of a unique key, or else all plain ones
+    :ivar uses_time_zone: a generated column is computed from a TIMESTAMP, and so depends on the session's time zone
+    :ivar is_narrowed: its updates may have changed more columns than their images show, because of a choice of columns
+    :ivar kept: the columns that the user has not chosen
+    :ivar mixed: the kept columns that an update has changed together with a chosen input of the same formula
+    """
 
     def __init__(self, session: DbaSession, matched: MatchedTable) -> None:
         self.name = matched.name
@@ -50,10 +60,10 @@ class UndoTable:
         # Without the privilege, a server hides triggers and reports no error.
         self.sees_triggers = session.grants.has("TRIGGER", f"{self.name.database}.*")
         self.may_have_triggers = not self.sees_triggers or has_triggers(session, self.name)
-        # `choice` sets these.
-        self.is_narrowed = False  # its updates may have changed more columns than their images show
-        self.kept: frozenset[int] = frozenset()  # the columns that are not chosen
-        self.mixed: frozenset[int] = frozenset()  # those of them that were changed with another input of a formula
+        # `choice.ChosenChanges` sets these.
+        self.is_narrowed = False
+        self.kept: frozenset[int] = frozenset()
+        self.mixed: frozenset[int] = frozenset()
 
     def fields_at(self, positions: Iterable[int]) -> list[Field]:
         return [self.fields[position] for position in positions]
@@ -79,6 +89,7 @@ class UndoTable:
 
 
 def _formulas(table: MatchedTable, checks: Sequence[str]) -> list[Formula]:
+    """Return a table's generated columns, the hidden columns of MariaDB's unique hashes, and the given `checks`."""
     columns = table.definition.columns
     formulas = [Formula(at, _inputs(column.formula, columns)) for at, column in enumerate(columns) if column.formula]
     hashed = [index for index in table.definition.unique_indexes if index.is_hash]
@@ -99,5 +110,6 @@ def _inputs(expression: str, columns: Sequence[TableColumn]) -> frozenset[int]:
             is_named = not is_plain or re.search(rf"\b{column.name}\b", text, re.IGNORECASE)
             if is_named and position not in found:
                 found.add(position)
-                waiting += [column.formula] if column.formula else []
+                if column.formula:
+                    waiting.append(column.formula)
     return frozenset(position for position in found if not columns[position].formula)

@@ -7,11 +7,12 @@ An account that may not run them, as on a provider's server, uses SQL instead, i
 from __future__ import annotations
 
 import time
+from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 from kingbus_node.binlog.invert import RowChange, RowRun
 from kingbus_node.binlog.table_names import TableName
@@ -34,6 +35,7 @@ from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.suggestions import shell_words
 
 _Write: TypeAlias = RowRun | RowChange | str
+"""Changes to invert with row events, or an SQL statement that undoes one."""
 
 _RESET_TIME: Final = "SET SESSION timestamp = DEFAULT"
 _STATEMENTS_AT_ONCE: Final = 500
@@ -42,8 +44,10 @@ _LOCK_WAIT: Final = 10  # seconds, during which the rows that are locked already
 
 
 def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
-    """Prepare a session, which changes nothing else. Return None if its account may not run BINLOG statements. Raises
-    CannotUndoError and ServerError.
+    """Make the session log whole rows, and open it for BINLOG statements. This changes nothing outside the session.
+
+    Return the builder of those statements, or None if the account may not run them. Raises CannotUndoError and
+    ServerError.
     """
     if denied := log_whole_rows(session):
         raise CannotUndoError(
@@ -62,48 +66,36 @@ def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
 
 
 def _may_run(session: DbaSession, statements: Sequence[str]) -> bool:
+    """Run statements that change only the session, and return whether the server has accepted them."""
     with suppress(Refused, QueryError):
         session.connection.run(statements)
         return True
     return False
 
 
-class Writer:
-    """A prepared session's way to undo changes. Methods raise ServerError and OperationError."""
+class Writer(ABC):
+    """A prepared session's way to undo changes. Methods raise ServerError and OperationError.
 
-    def __init__(
-        self, session: DbaSession, inverter: Inverter | None, tables: Mapping[TableName, UndoTable], largest_row: int
-    ) -> None:
-        """Raises CannotUndoError if that way would not work on the tables, or for a row of that many bytes."""
-        self.uses_events = inverter is not None
+    Their `assignments` say for some updates, by step, which columns to write. Others get all that they have changed.
+    """
+
+    uses_events: ClassVar[bool]
+
+    def __init__(self, session: DbaSession, tables: Mapping[TableName, UndoTable]) -> None:
         self._session = session
-        self._inverter = inverter
         self._tables = tables
         self._resets_time = _may_run(session, [_RESET_TIME])  # secure_timestamp can forbid it
-        self._clock = float(session.value("SELECT UNIX_TIMESTAMP(NOW(6))")) - time.monotonic()
-        if self.uses_events:
-            check_applier_settings(session, tables)
-        elif table := next((table for table in tables.values() if table.may_have_triggers), None):
-            raise self._refusal_of_triggers(table)
-        size = max(largest_row, EVENT_BYTES)
-        check_statement_size(session, (size * 4 // 3 if self.uses_events else size * 2) + _STATEMENT_OVERHEAD)
+        self._clock_offset = float(session.value("SELECT UNIX_TIMESTAMP(NOW(6))")) - time.monotonic()
 
-    def _refusal_of_triggers(self, table: UndoTable) -> CannotUndoError:
-        user = self._session.login.user
-        privileges = " and ".join(self._session.dialect.replay_session_privileges)
-        problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
-        return CannotUndoError(
-            f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements. Use an "
-            f"account with {privileges}, or add --keep-table {shell_words(table.name)} to leave that table as it is",
-            Obstacle.TRIGGERS,
-        )
-
+    @abstractmethod
     def check_values(self, pieces: Sequence[Piece]) -> None:
         """Raise CannotUndoError unless the old values of these rows can be written exactly."""
-        for piece in () if self.uses_events else pieces:
-            table = self._tables[piece.part.table]
-            for change in piece.run.changes() if table.json_columns else ():
-                check_spelling(table, change)
+
+    @abstractmethod
+    def packets(
+        self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
+    ) -> Iterator[list[str]]:
+        """Yield the statements that undo pieces, newest first, in lists that can be sent together."""
 
     def write(self, packets: Iterable[Sequence[str]]) -> bool:
         """Run `packets` in the open transaction. Return whether that has changed a row."""
@@ -124,22 +116,81 @@ class Writer:
                 if statement := inverse_sql(self._tables[piece.part.table], change, columns):
                     yield statement
 
+
+class SqlWriter(Writer):
+    """Undoes changes with INSERT, UPDATE and DELETE statements."""
+
+    uses_events = False
+
+    def __init__(self, session: DbaSession, tables: Mapping[TableName, UndoTable], largest_row: int) -> None:
+        """Raise CannotUndoError if a table may have triggers, or `largest_row` bytes would not fit into a packet."""
+        super().__init__(session, tables)
+        for table in tables.values():
+            if table.may_have_triggers:
+                raise self._refusal_of_triggers(table)
+        in_hex = max(largest_row, EVENT_BYTES) * 2
+        check_statement_size(session, in_hex + _STATEMENT_OVERHEAD)
+
+    def _refusal_of_triggers(self, table: UndoTable) -> CannotUndoError:
+        user = self._session.login.user
+        privileges = " and ".join(self._session.dialect.replay_session_privileges)
+        problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
+        return CannotUndoError(
+            f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements",
+            Obstacle.TRIGGERS,
+            advice=f"Use an account with {privileges}, or add --keep-table {shell_words(table.name)} to leave that "
+            "table as it is",
+        )
+
+    def check_values(self, pieces: Sequence[Piece]) -> None:
+        """Raise CannotUndoError if an old JSON value has a type that SQL cannot spell."""
+        for piece in pieces:
+            table = self._tables[piece.part.table]
+            if table.json_columns:
+                for change in piece.run.changes():
+                    check_spelling(table, change)
+
+    def packets(
+        self,
+        pieces: Sequence[Piece],
+        groups: Sequence[Group],  # noqa: ARG002
+        assignments: Mapping[int, Assignment],
+    ) -> Iterator[list[str]]:
+        return in_groups(self.readable(pieces, assignments), _STATEMENTS_AT_ONCE)
+
+
+class EventWriter(Writer):
+    """Undoes changes with inverted row events in BINLOG statements."""
+
+    uses_events = True
+
+    def __init__(
+        self, session: DbaSession, inverter: Inverter, tables: Mapping[TableName, UndoTable], largest_row: int
+    ) -> None:
+        """Raise CannotUndoError if the server would not apply the events as they are, or one of `largest_row` bytes."""
+        super().__init__(session, tables)
+        self._inverter = inverter
+        check_applier_settings(session, tables)
+        in_base64 = max(largest_row, EVENT_BYTES) * 4 // 3
+        check_statement_size(session, in_base64 + _STATEMENT_OVERHEAD)
+
+    def check_values(self, pieces: Sequence[Piece]) -> None:
+        """Accept all rows, because a row event can hold any value."""
+
     def packets(
         self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
     ) -> Iterator[list[str]]:
-        """Yield the statements that undo pieces, newest first, in lists that can be sent together."""
-        if self._inverter is None:
-            yield from in_groups(self.readable(pieces, assignments), _STATEMENTS_AT_ONCE)
-            return
+        """Yield BINLOG statements, and between them SQL for the updates whose assignment asks for that."""
         # A generated column is computed in the zone that its writer most likely had.
-        is_local = any(group.table.uses_time_zone for group in groups)
+        needs_global_zone = any(group.table.uses_time_zone for group in groups)
         for is_sql, writes in groupby(_writes(pieces, groups, assignments), lambda write: isinstance(write, str)):
             if is_sql:
                 yield from in_groups(map(str, writes), _STATEMENTS_AT_ONCE)
                 continue
-            changes = [write for write in writes if not isinstance(write, str)][::-1]
-            for statement in self._inverter.statements(changes, int(self._clock + time.monotonic())):
-                if is_local:
+            oldest_first = [write for write in writes if not isinstance(write, str)][::-1]
+            server_time = int(self._clock_offset + time.monotonic())
+            for statement in self._inverter.statements(oldest_first, server_time):
+                if needs_global_zone:
                     yield ["SET SESSION time_zone = @@GLOBAL.time_zone", statement]
                     yield [SQL_SESSION]
                 else:
@@ -159,6 +210,8 @@ def _writes(
 
 
 class _Updates:
+    """The updates of a group, with images that have only the columns that find a row, or those that are written."""
+
     def __init__(self, group: Group) -> None:
         assert group.before is not None
         assert group.after is not None
@@ -173,6 +226,7 @@ class _Updates:
         self._values = group.before.columns.images(self._columns) if self._columns else []
 
     def writes(self, piece: Piece, assignments: Mapping[int, Assignment]) -> Iterator[_Write]:
+        """Yield the writes for a piece of the group: one for all its rows, unless some have their own assignment."""
         first = bisect_left(self._steps, piece.step)
         usual = Assignment(self._columns)
         if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):

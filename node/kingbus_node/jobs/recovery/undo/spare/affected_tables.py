@@ -30,7 +30,12 @@ _PROGRAMS: Final = (
 
 
 class AffectedTableFinder:
-    """Watches a survey of the log. `incomplete` is the result of `find_incomplete`."""
+    """Finds the tables that the spare server has to compare. Give `watch` each change of the replayed log, in order.
+
+    :ivar schema: the tables, triggers and foreign keys at the place up to which the log has been read
+    :ivar depends_on_order: the transactions that would change other rows on a server that reads them in another order
+    :ivar definers: the accounts under which triggers run
+    """
 
     def __init__(
         self,
@@ -38,11 +43,13 @@ class AffectedTableFinder:
         wants: Callable[[TableName], bool],
         fold: Callable[[TableName], TableName],
     ) -> None:
+        """Begin with the tables that each `incomplete` transaction names.
+
+        `wants` tells whether the user has selected a table, and `fold` returns a name as the spare compares it.
+        """
         self.schema = Dependencies(fold)
-        self.depends_on_order: set[OriginalTransaction] = (
-            set()
-        )  # a server that reads the rows in another order changes others
-        self.definers: set[Account] = set()  # of triggers
+        self.depends_on_order: set[OriginalTransaction] = set()
+        self.definers: set[Account] = set()
         self._tables = {original: set(map(fold, names)) for original, names in incomplete.items()}
         self._originals = {original.event: original for original in incomplete}
         self._wants = wants
@@ -54,13 +61,16 @@ class AffectedTableFinder:
 
     def tables(self, original: OriginalTransaction) -> list[TableName]:
         """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
-        left = set(filter(self._wants, self._tables[original]))
-        ordered = list[TableName]()
-        while left:
-            parents = {name for name in left if any(name != child in left for child, _ in self.schema.keys_to(name))}
-            ordered += sorted(left - parents or left)
-            left.difference_update(ordered)
+        remaining = set(filter(self._wants, self._tables[original]))
+        ordered: list[TableName] = []
+        while remaining:
+            childless = {name for name in remaining if not self._has_child_among(name, remaining)}
+            ordered += sorted(childless or remaining)  # in a cycle of foreign keys, every table has a child
+            remaining.difference_update(ordered)
         return ordered
+
+    def _has_child_among(self, parent: TableName, names: Collection[TableName]) -> bool:
+        return any(child != parent and child in names for child, _ in self.schema.keys_to(parent))
 
     def series_tables(self) -> tuple[list[TableName], set[TableName]]:
         """Return the tables to compare for all transactions together, and their parents. They include the tables
@@ -74,48 +84,58 @@ class AffectedTableFinder:
         }
         keys = (key for name in compared & schema.relations.keys() for key in schema.relations[name].keys)
         parents = {key.parent for key in keys if key.cascades}
+        self._check_only_row_events(compared | parents)
+        return sorted(compared), parents
+
+    def _check_only_row_events(self, tables: Collection[TableName]) -> None:
+        """Raise NotTraceableError if a statement may have changed one of the tables during the series."""
         for name, gtid in self._changed_by_statement.items():
-            if None in name or name in compared or name in parents:
+            if None in name or name in tables:
                 what = "their tables" if None in name else name
                 raise NotTraceableError(
                     f"{gtid or 'a transaction'} may have changed {what} by DDL or in statement format"
                 )
-        return sorted(compared), parents
 
     def left_out(self) -> list[TableName]:
         """Return the tables that the transactions reach, and that are not wanted."""
         return sorted({name for names in self._tables.values() for name in names if not self._wants(name)})
 
     def note_definer(self, statement: Statement) -> Statement:
+        """Note the definer if a statement creates a trigger, and return the statement."""
         if definer := trigger_definer(statement):
             self.definers.add(definer)
         return statement
 
     def watch(self, transaction: Transaction, change: Change) -> None:
-        """Raises CannotUndoError."""
+        """Take account of a statement, or of a table and a kind of row change. Raises CannotUndoError."""
+        original = self._originals.get(transaction.event)  # None for the application's other transactions
+        if original is not None:
+            self._has_begun = True
         if isinstance(change, Statement):
-            self.note_definer(change)
-        original = self._originals.get(transaction.event)
-        self._has_begun |= original is not None
-        if self._has_begun and isinstance(change, Statement):
-            for name in self.schema.affected_by(change):
-                self._changed_by_statement.setdefault(name, transaction.gtid)
-        elif self._has_begun and not isinstance(change, Statement):
+            self._watch_statement(change, transaction.gtid, original)
+            return
+        if self._has_begun:
             self._changed_rows.add(change)
+        if original is not None:
+            self._tables[original].update(self._cascaded(*change))
+
+    def _watch_statement(self, statement: Statement, gtid: str, original: OriginalTransaction | None) -> None:
+        """Note the tables that a statement can reach. `original` is its transaction, if that is an incomplete one."""
+        schema = self.schema
+        self.note_definer(statement)
+        if self._has_begun:
+            for name in schema.affected_by(statement):
+                self._changed_by_statement.setdefault(name, gtid)
         if original is None:
             return
-        schema = self.schema
-        tables = self._tables[original]
-        if isinstance(change, Statement):
-            self._check_repeatable(original, change)
-            found = schema.affected_by(change)
-            if any(None in name for name in found):
-                found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
-            tables.update(found)
-            return
-        tables.update(self._cascaded(*change))
+        self._check_repeatable(original, statement)
+        found = schema.affected_by(statement)
+        if any(None in name for name in found):  # it may have changed any table
+            found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
+        self._tables[original].update(found)
 
     def _cascaded(self, parent: TableName, kind: ChangeKind) -> set[TableName]:
+        """Return the tables that foreign keys can change when rows of `parent` are deleted or updated."""
         schema = self.schema
         tables = set[TableName]()
         for child, key in schema.keys_to(self._fold(parent)):
@@ -124,6 +144,9 @@ class AffectedTableFinder:
         return tables
 
     def _check_repeatable(self, original: OriginalTransaction, statement: Statement) -> None:
+        """Refuse a statement whose result a replay would not repeat. Note one whose result depends on the order of
+        rows.
+        """
         if statement.truncated:  # it would seem to have every word
             return
         sql = SqlText(statement.text, statement)

@@ -27,7 +27,12 @@ _INDEX: Final = f"{SCHEMA}.lookup"
 
 
 class Comparison:
-    """One table around one transaction. In its SQL, ``o`` is a row from before that, and ``n`` one from after it."""
+    """Compares one table before and after one transaction. Call `keep_rows`, `compare` and `log`, in that order.
+
+    In its SQL, ``o`` is a row from before the transaction, and ``n`` one from after it.
+
+    :ivar key: the columns of the unique key by which rows are paired; empty if the table has none
+    """
 
     def __init__(
         self,
@@ -37,6 +42,7 @@ class Comparison:
         name: TableName,
         table: TableDefinition,
     ) -> None:
+        """Create the table through which the rows will be logged. `number` makes the names of work tables unique."""
         self._sessions = sessions
         self._original = original
         self._name = name
@@ -45,29 +51,32 @@ class Comparison:
         self._prefix = f"{SCHEMA}.t{number}"
         self._logged = f"{self._prefix}_logged"
         self._ranges = ["TRUE"]  # conditions that divide the rows. The next three have a table for each
-        self._copies: list[str] = []
-        self._old: list[str] = []
-        self._new: list[str] = []
+        self._copies: list[str] = []  # all rows before the transaction
+        self._old: list[str] = []  # those that it has changed or deleted
+        self._new: list[str] = []  # the rows that it has changed or inserted, as they are afterwards
         self._stored = [column for column in table.columns if not column.is_virtual]
         self._plain = [column for column in table.columns if not column.formula]
         named = {column.name.lower(): column for column in self._stored}
         self._index = next((one for one in table.unique_indexes if one.finds_rows and {*one.columns} <= {*named}), None)
         self.key = [] if self._index is None else [named[column] for column in self._index.columns]
-        self._rows = self._old_rows = self._new_rows = 0
+        self._rows = 0  # in the copies
+        self._old_rows = 0
+        self._new_rows = 0
         # This has the table's columns, also the hidden ones, but neither its triggers nor its foreign keys.
         sessions.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
 
     def keep_rows(self, *, in_place: bool) -> None:
-        """Remember the rows before the transaction. `in_place`: the server will not apply it."""
+        """Copy the rows before the transaction. With `in_place`, the server will not apply it, so no copy is needed."""
         if in_place:
-            self._copies, self._rows = [self._table], self._sessions.count([self._table])
+            self._copies = [self._table]
+            self._rows = self._sessions.count([self._table])
             return
         self._ranges = self._divide()
         select = f"SELECT {_listed('o', self._stored)} FROM {self._table} o"
         self._copies, self._rows = self._store("copy", (f"{select} WHERE {one}" for one in self._ranges))
 
     def _divide(self) -> list[str]:
-        """Return a range of a numeric key for each connection."""
+        """Return a condition for each connection that selects a range of the key; only one for a small or other key."""
         if not self.key or self.key[0].type not in _INTEGERS:
             return self._ranges
         first = self.key[0].quoted_name
@@ -81,14 +90,16 @@ class Comparison:
         return [f"{first} < {cuts[0]}", *inner, f"{first} >= {cuts[-1]}"]
 
     def _store(self, role: str, selects: Iterable[str]) -> tuple[list[str], int]:
+        """Keep the rows of each query in a new work table. Return those tables, and the number of all their rows."""
         tables = {f"{self._prefix}_{role}_{number}": select for number, select in enumerate(selects)}
         return list(tables), self._sessions.store(tables)
 
     def compare(self, *, is_emptied: bool) -> None:
-        """Keep only the rows that differ, after the transaction."""
+        """Keep only the rows that differ, after the transaction. `is_emptied` if it was a DROP or a TRUNCATE."""
         rows = 0 if is_emptied else self._sessions.count(f"{self._table} WHERE {one}" for one in self._ranges)
         if not rows:
-            self._old, self._old_rows = self._copies, self._rows
+            self._old = self._copies
+            self._old_rows = self._rows
             return
         if self.key:
             self._compare_by_key(rows)
@@ -97,10 +108,15 @@ class Comparison:
         self._sessions.drop([*self._copies, _INDEX])
 
     def _compare_by_key(self, rows: int) -> None:
+        """Keep the old rows that are gone or differ, and the new rows that differ or have a new key.
+
+        `rows` is the number of rows that the table has now.
+        """
         sessions = self._sessions
         table = self._table
         first = self.key[0].quoted_name
-        old, new = (f"SELECT {_listed(row, self._stored)} FROM" for row in "on")
+        old = f"SELECT {_listed('o', self._stored)} FROM"
+        new = f"SELECT {_listed('n', self._stored)} FROM"
         on_key = "ON " + " AND ".join(f"o.{column.quoted_name} = n.{column.quoted_name}" for column in self.key)
         differs = f"n.{first} IS NULL OR NOT ({' AND '.join(map(_is_same, self._plain))})"
         changed = (f"{old} {copy} o LEFT JOIN {table} n {on_key} WHERE {differs}" for copy in self._copies)
@@ -118,6 +134,7 @@ class Comparison:
             self._new_rows = sessions.count(self._new)
 
     def _key_parts(self) -> str:
+        """Return the key's columns as an index definition lists them, with the lengths of any prefixes."""
         assert self._index is not None
         database, table, index = (quote(str(name)) for name in (*self._name, self._index.name))
         parts = self._sessions.session.query(
@@ -127,7 +144,9 @@ class Comparison:
         return ", ".join(quote_name(str(column)) + (f"({length})" if length else "") for column, length in parts)
 
     def _compare_by_values(self) -> None:
-        """Keep all copies of each row whose number of copies has changed."""
+        """Compare a table without a key, by digests of whole rows. Keep all copies of each row whose number has
+        changed.
+        """
         digest = _digest(self._plain)
         (copy,) = self._copies
         self._sessions.run(
@@ -159,6 +178,7 @@ class Comparison:
         )
 
     def _log_rows(self, rows: str) -> None:
+        """Insert the rows of a work table with the binlog on. Refuse if a stored generated column gets other values."""
         sessions = self._sessions
         columns = _listed("", self._plain)
         is_computed = self._stored != self._plain
@@ -174,6 +194,7 @@ class Comparison:
 
 
 def _listed(row: str, columns: Sequence[TableColumn]) -> str:
+    """Return a list of columns for SQL, each qualified with the alias `row` unless that is ''."""
     return ", ".join(f"{row}.{column.quoted_name}" if row else column.quoted_name for column in columns)
 
 
@@ -184,15 +205,19 @@ def _exact(row: str, column: TableColumn) -> str:
         return value
     if column.type in ("bit", "enum", "set"):
         return f"CAST({value} AS UNSIGNED)"
-    return f"SUBSTRING(POINT({value}, 0), 10, 8)" if column.type in ("float", "double") else f"CAST({value} AS BINARY)"
+    if column.type in ("float", "double"):  # a point has the number's bits
+        return f"SUBSTRING(POINT({value}, 0), 10, 8)"
+    return f"CAST({value} AS BINARY)"
 
 
 def _is_same(column: TableColumn) -> str:
+    """Return the condition that a column has exactly the same value in the rows ``o`` and ``n``."""
     same = f"{_exact('o', column)} <=> {_exact('n', column)}"
     name = column.quoted_name
     return f"{same} AND o.{name} <=> n.{name}" if column.type == "json" else same  # a date prints like a string
 
 
 def _digest(columns: Sequence[TableColumn]) -> str:
+    """Return the SQL for a SHA-256 of the exact values of the row ``o``."""
     values = (f"IFNULL(SHA2({_exact('o', column)}, 256), 'N')" for column in columns)
     return f"UNHEX(SHA2(CONCAT({', '.join(values)}), 256))"

@@ -34,16 +34,18 @@ def trigger_definer(statement: Statement) -> Account | None:
 
 @contextmanager
 def standing_in(spare: DbaSession, definers: Collection[Account], databases: Collection[str]) -> Iterator[None]:
-    """Give the server those that it lacks during the block: locked, and with rights only to the rows of `databases`.
+    """Create the accounts of `definers` that the server lacks, and drop them after the block.
 
-    If that fails and a trigger does run, the replay stops and names its definer.
+    They are locked, and have rights only to the rows of `databases`. If one cannot be created and its trigger does run,
+    the replay stops and names it.
     """
     _drop_stand_ins(spare)  # of a run that was killed
     try:
         for user, host in sorted(definers):
             if user in ("", spare.login.user):  # the server might choose it for this command's next login
                 continue
-            account, password = f"{quote(user)}@{quote(host)}", quote(f"{secrets.token_hex(14)}-Aa1")
+            account = f"{quote(user)}@{quote(host)}"
+            password = quote(f"{secrets.token_hex(14)}-Aa1")  # the suffix satisfies a password policy
             rights = "SELECT, INSERT, UPDATE, DELETE, TRIGGER"
             with suppress(QueryError, Refused):
                 run_while_read_only(spare, f"CREATE USER {account} IDENTIFIED BY {password} {_OPTIONS}")
@@ -56,6 +58,7 @@ def standing_in(spare: DbaSession, definers: Collection[Account], databases: Col
 
 
 def _drop_stand_ins(spare: DbaSession) -> None:
+    """Drop the accounts that `standing_in` has created, in this run or in an earlier one."""
     with suppress(ServerError):  # the next run will do it
         for user, host in spare.query(f"SELECT User, Host FROM mysql.user WHERE max_connections = {_MARK}"):
             run_while_read_only(spare, f"DROP USER {quote(str(user))}@{quote(str(host))}")

@@ -25,7 +25,7 @@ _PATIENCE = 86_400  # seconds for which the server waits while a large differenc
 
 
 class LoggedRows:
-    """The inserted rows, from the start of a file on. Call `close` once."""
+    """Reads the rows that the comparisons have inserted, from the start of a binlog file on. Call `close` once."""
 
     def __init__(self, spare: DbaSession, file: str) -> None:
         self._flavor = spare.dialect.flavor
@@ -53,6 +53,7 @@ class LoggedRows:
 
 
 def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
+    """Return the table map of a comparison's work table, under the name of the table that was compared."""
     logged = MappedTable(definition, TableMap.parse(definition, flavor))
     if logged.map.name.database != SCHEMA:
         raise BinlogError(f"expected the changed rows of {name}, found a write to {logged.map.name}")
@@ -60,6 +61,7 @@ def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
 
 
 def _read_binlog(spare: DbaSession, file: str) -> Generator[bytes]:
+    """Yield the server's events from the start of a binlog file on, in chunks without the packets' framing."""
     connection = spare.login.connect(spare.address)
     connection.query(f"SET SESSION net_write_timeout = {_PATIENCE}")
     with short_dump(connection, FilePosition(file, FIRST_POSITION), tick=spare.tick) as dump:

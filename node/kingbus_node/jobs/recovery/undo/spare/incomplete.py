@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, partial
+from typing import TypeAlias
 
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_names import TableName
@@ -14,29 +15,52 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.cascades import Cascade
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction
 
+_Columns: TypeAlias = Callable[[TableName], Sequence[TableColumn]]
+"""Returns the columns that a table has on the source; none if it does not exist."""
+
 
 def find_incomplete(
-    source: DbaSession, mistake: Mistake, *, with_cascades: bool, whole: bool
+    source: DbaSession, mistake: Mistake, *, with_cascades: bool, compares_all: bool
 ) -> dict[OriginalTransaction, Collection[TableName]]:
-    """Return those transactions, each with the tables that it names and whose rows its events do not have whole."""
-    names = {*mistake.other_tables, *(part.table for part in mistake.parts)} if with_cascades else set()
-    keys = read_foreign_keys(source, names, may_list=source.grants.has("PROCESS")) if names else []
-    acting = [key for key in keys if key.on_delete or key.on_update]
+    """Return the transactions that need a spare server, oldest first.
+
+    Each has the tables that it names and whose rows its events do not have whole. That list is empty if the binlog
+    lacks only cascades, which count only `with_cascades`. With `compares_all`, all row events count as incomplete.
+    """
+    cascading_keys = _read_cascading_keys(source, mistake) if with_cascades else []
     columns = cache(partial(_read_columns, source))
     found: dict[OriginalTransaction, Collection[TableName]] = {}
-    has_lost_keys = False  # with a table that a later one of the transactions drops
+    has_lost_keys = False  # a later transaction drops a table, whose foreign keys the source can no longer show
     for original in reversed(mistake.originals):
         source.tick()
-        if with_cascades and original.transaction.removal is not None:
-            has_lost_keys |= original.transaction.removal.drops
-        if original.transaction.refusal is not None or (whole and original.parts):
-            found[original] = [name for name in original.transaction.tables if None not in name]
+        transaction = original.transaction
+        if with_cascades and transaction.removal is not None:
+            has_lost_keys |= transaction.removal.drops
+        if transaction.refusal is not None or (compares_all and original.parts):
+            found[original] = [name for name in transaction.tables if None not in name]
             continue
-        maps = (mapped for mapped in original.transaction.maps if mapped.absent)
-        lacking = {one.map.name for one in maps if not source.dialect.is_mariadb or _lacks(one, columns(one.map.name))}
-        if lacking or has_lost_keys or (acting and _may_cascade(mistake, original, acting, columns)):
+        lacking = _tables_with_partial_rows(source, original, columns)
+        if lacking or has_lost_keys or _may_cascade(mistake, original, cascading_keys, columns):
             found[original] = lacking
     return dict(reversed(found.items()))
+
+
+def _read_cascading_keys(source: DbaSession, mistake: Mistake) -> list[ForeignKey]:
+    """Return the foreign keys of the changed tables, selected or not, that pass deletes or updates on."""
+    names = {*mistake.other_tables, *(part.table for part in mistake.parts)}
+    if not names:
+        return []
+    keys = read_foreign_keys(source, names, may_list=source.grants.has("PROCESS"))
+    return [key for key in keys if key.on_delete or key.on_update]
+
+
+def _tables_with_partial_rows(source: DbaSession, original: OriginalTransaction, columns: _Columns) -> set[TableName]:
+    """Return the tables of which a transaction has logged only some columns, as with binlog_row_image = MINIMAL."""
+    return {
+        mapped.map.name
+        for mapped in original.transaction.maps
+        if mapped.absent and (not source.dialect.is_mariadb or _lacks(mapped, columns(mapped.map.name)))
+    }
 
 
 def _read_columns(source: DbaSession, name: TableName) -> Sequence[TableColumn]:
@@ -50,21 +74,29 @@ def _lacks(mapped: MappedTable, columns: Sequence[TableColumn]) -> bool:
 
 
 def _may_cascade(
-    mistake: Mistake,
-    original: OriginalTransaction,
-    keys: Sequence[ForeignKey],
-    columns: Callable[[TableName], Sequence[TableColumn]],
+    mistake: Mistake, original: OriginalTransaction, keys: Sequence[ForeignKey], columns: _Columns
 ) -> bool:
+    """Return whether one of the cascading `keys` may have changed rows that a transaction's events do not show."""
+    if not keys:
+        return False
     if any(any(_keys_to(name, keys)) for name in original.other_tables):  # --table may name only the child
         return True
     for run in mistake.runs(original):
-        for key in _keys_to(run.table.map.name, keys) if run.hides_cascades else ():
-            names = [column.name.lower() for column in columns(key.parent)]
-            is_known = len(names) == len(run.table.map.columns) and set(key.referenced) <= set(names)
-            positions = list(map(names.index, key.referenced)) if is_known else []
-            if any(map(Cascade(key.child, positions, key.on_delete, key.on_update).acts_on, run.changes())):
+        if not run.hides_cascades:
+            continue
+        for key in _keys_to(run.table.map.name, keys):
+            cascade = _locate(key, run.table, columns(key.parent))
+            if any(map(cascade.acts_on, run.changes())):
                 return True
     return False
+
+
+def _locate(key: ForeignKey, parent: MappedTable, columns: Sequence[TableColumn]) -> Cascade:
+    """Find the columns to which a key refers in the parent's rows. They are unknown if the table has others now."""
+    names = [column.name.lower() for column in columns]
+    is_known = len(names) == len(parent.map.columns) and set(key.referenced) <= set(names)
+    positions = list(map(names.index, key.referenced)) if is_known else []
+    return Cascade(key.child, positions, key.on_delete, key.on_update)
 
 
 def _keys_to(parent: TableName, keys: Sequence[ForeignKey]) -> Iterator[ForeignKey]:

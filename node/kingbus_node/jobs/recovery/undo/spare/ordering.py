@@ -24,7 +24,9 @@ from kingbus_node.jobs.recovery.undo.spare.record import Difference
 
 _T = TypeVar("_T")
 _RUN_BYTES: Final = 256 << 10
-_OLD, _NEW = 1, 2  # the images that a change has, as bits
+# The side of an image. As bits, they say which images a change has: a delete is 1, an insert 2, and an update 3.
+_OLD: Final = 1
+_NEW: Final = 2
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
 CREATE TABLE images (side INTEGER, key BLOB, image BLOB);
@@ -72,53 +74,86 @@ def ordered_changes(
             for some in _gathered(runs, lambda run: sum(map(len, run.after or ()))):
                 table = some[0].table
                 _enter(db, difference, side, table, [image for run in some for image in run.after or ()])
-        if table is None:
+        if table is None:  # no row differs
             return
         if not difference.key and difference.new_rows:
             db.execute(_CANCEL)
         db.executescript(_FIND_WAITS)
         _order_waiting(db, tick)
-        for query in _CHANGES:
-            for sides, alike in groupby(db.execute(query), lambda change: change[0]):
-                for changes in _gathered(alike, lambda change: len(change[1]) + len(change[2])):
-                    _, before, after = map(list, zip(*changes, strict=True))
-                    tick()
-                    yield RowRun(table, before if sides & _OLD else None, after if sides & _NEW else None)
+        yield from _read_changes(db, table, tick)
+
+
+def _read_changes(db: sqlite3.Connection, table: MappedTable, tick: Callable[[], None]) -> Iterator[RowRun]:
+    """Yield the deletes, the updates in their sequence, and the inserts, in runs of one kind and of limited size."""
+    for query in _CHANGES:
+        for sides, alike in groupby(db.execute(query), lambda change: change[0]):
+            for changes in _gathered(alike, lambda change: len(change[1]) + len(change[2])):
+                _, before, after = map(list, zip(*changes, strict=True))
+                tick()
+                yield RowRun(table, before if sides & _OLD else None, after if sides & _NEW else None)
 
 
 def ordered_rows(difference: Difference, old: RowRun, new: RowRun, tick: Callable[[], None]) -> Iterator[RowRun]:
     """Yield what `ordered_changes` would, for rows in memory. Few rows take much less time without a database."""
-    table, before, after = old.table, list(old.after or ()), list(new.after or ())
-    if difference.key and (same := set(before).intersection(after)):  # changed, and changed back
-        before, after = ([image for image in images if image not in same] for images in (before, after))
-    if before and not after:
-        if len(before) > 1:
-            before = [image for _, image in sorted(zip(_row_keys(difference, table, before), before, strict=True))]
-        yield from (RowRun(table, some, None) for some in _gathered(before, len))
+    table = old.table
+    before = list(old.after or ())
+    after = list(new.after or ())
+    if difference.key:
+        changed_back = set(before).intersection(after)
+        before = [image for image in before if image not in changed_back]
+        after = [image for image in after if image not in changed_back]
+    if not after:
+        yield from _ordered_deletes(difference, table, before)
     elif before and difference.key and not difference.other_keys:
-        olds, news = (dict(zip(_row_keys(difference, table, one), one, strict=True)) for one in (before, after))
-        for keys in (olds.keys() - news, olds.keys() & news, news.keys() - olds):
-            for some in _gathered(sorted(keys), lambda key: len(olds.get(key, b"")) + len(news.get(key, b""))):
-                removed, added = ([side[key] for key in some] if some[0] in side else None for side in (olds, news))
-                yield RowRun(table, removed, added)
-    elif after:
-        runs = [[RowRun(table, None, images)] if images else [] for images in (before, after)]
-        yield from ordered_changes(
-            difference._replace(old_rows=len(before), new_rows=len(after)), runs[0], runs[1], tick
-        )
+        yield from _ordered_by_key(difference, table, before, after)
+    else:
+        counted = difference._replace(old_rows=len(before), new_rows=len(after))
+        old_runs = [RowRun(table, None, before)] if before else []
+        yield from ordered_changes(counted, old_runs, [RowRun(table, None, after)], tick)
+
+
+def _ordered_deletes(difference: Difference, table: MappedTable, images: list[bytes]) -> Iterator[RowRun]:
+    """Yield the deletes of some rows, in the order of their keys."""
+    if len(images) > 1:
+        keys = _row_keys(difference, table, images)
+        images = [image for _, image in sorted(zip(keys, images, strict=True))]
+    for some in _gathered(images, len):
+        yield RowRun(table, some, None)
+
+
+def _ordered_by_key(
+    difference: Difference, table: MappedTable, before: Sequence[bytes], after: Sequence[bytes]
+) -> Iterator[RowRun]:
+    """Yield the deletes, the updates and the inserts of a table with one unique key, where no update has to wait."""
+    old = dict(zip(_row_keys(difference, table, before), before, strict=True))
+    new = dict(zip(_row_keys(difference, table, after), after, strict=True))
+
+    def size_of(key: bytes) -> int:
+        return len(old.get(key, b"")) + len(new.get(key, b""))
+
+    for keys in _gathered(sorted(old.keys() - new), size_of):
+        yield RowRun(table, [old[key] for key in keys], None)
+    for keys in _gathered(sorted(old.keys() & new), size_of):
+        yield RowRun(table, [old[key] for key in keys], [new[key] for key in keys])
+    for keys in _gathered(sorted(new.keys() - old), size_of):
+        yield RowRun(table, None, [new[key] for key in keys])
 
 
 def _row_keys(difference: Difference, table: MappedTable, images: Sequence[bytes]) -> list[bytes]:
+    """Return the bytes by which each row is paired and sorted: its key, or in a table without one, its digest."""
     if difference.key:
         return _keys(table, ImageColumns(table, images), difference.key)
     return [sha256(image).digest() for image in images]
 
 
 def _enter(db: sqlite3.Connection, difference: Difference, side: int, table: MappedTable, images: list[bytes]) -> None:
+    """Store old or new rows, and their values of the other unique keys, which can make one update wait for another."""
     columns = ImageColumns(table, images)
     keys = _row_keys(difference, table, images)
     db.executemany(f"INSERT INTO images VALUES ({side}, ?, ?)", zip(keys, images, strict=True))
-    for rule, positions in enumerate(difference.other_keys if difference.old_rows and difference.new_rows else ()):
+    if not difference.old_rows or not difference.new_rows:  # then there are no updates
+        return
+    for rule, positions in enumerate(difference.other_keys):
         if table.absent.isdisjoint(positions):
             values = zip(*(_loose_values(table, columns, position) for position in positions), strict=True)
             held = ((repr(value), key) for value, key in zip(values, keys, strict=True) if None not in value)
@@ -140,10 +175,16 @@ def _keys(table: MappedTable, columns: ImageColumns, positions: Sequence[int]) -
 def _loose_values(table: MappedTable, columns: ImageColumns, position: int) -> list[bytes | None]:
     """Return values as most collations see them. A wait that this misses shows as a conflict."""
     values = columns.values(position)
-    return [value and value.rstrip(b" ").lower() for value in values] if table.map.columns[position].prefix else values
+    if not table.map.columns[position].prefix:  # only a string has a prefix with its length
+        return values
+    return [value and value.rstrip(b" ").lower() for value in values]
 
 
 def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
+    """Append the updates that pass unique values on to the sequence, each after those that give its values up.
+
+    If all remaining updates wait for one another, one of them is split: its delete comes now, and its insert later.
+    """
     while turn := db.execute("SELECT * FROM pending ORDER BY givers > 0, sides DESC, key LIMIT 1").fetchone():
         key, givers, sides = turn
         if givers:  # all that are left wait for one another
@@ -159,6 +200,7 @@ def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
 
 
 def _gathered(items: Iterable[_T], size_of: Callable[[_T], int]) -> Iterator[list[_T]]:
+    """Yield the items in order, in lists that end as soon as they have `_RUN_BYTES`."""
     gathered = list[_T]()
     size = 0
     for item in items:

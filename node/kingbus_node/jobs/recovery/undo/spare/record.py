@@ -41,7 +41,7 @@ class Difference(NamedTuple):
 
 
 class StoredTable(NamedTuple):
-    """A `LostTable`."""
+    """A `LostTable` in the form in which the spare server stores it as JSON."""
 
     transaction: str
     name: TableName
@@ -57,6 +57,7 @@ class StoredTable(NamedTuple):
         )
 
     def lost_by(self, original: OriginalTransaction) -> LostTable:
+        """Return the `LostTable`, given the transaction that has dropped or emptied it."""
         removal = original.transaction.removal
         create = CreateTable(self.create, {})
         assert removal is not None
@@ -65,7 +66,10 @@ class StoredTable(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SpareRecord:
-    """From the start of `file` on, the server's binlog has the old and then the new rows of each difference."""
+    """The differences that a spare server has. The field names are stored there as JSON.
+
+    From the start of `file` on, the server's binlog has the old and then the new rows of each difference.
+    """
 
     archive: str
     events: Sequence[str]  # each GTID event in hex, since names can recur: alone, and with each incomplete table
@@ -88,6 +92,7 @@ class SpareRecord:
         return None
 
     def statements(self) -> list[str]:
+        """Return the statements that store this record on the spare server."""
         return [
             f"CREATE TABLE {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
             f"INSERT INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})",

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing, nullcontext
 from dataclasses import replace
-from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import Protocol
 
 from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.changed_tables import Statement
@@ -29,12 +30,7 @@ from kingbus_node.jobs.recovery.restore.job import await_target
 from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start
-from kingbus_node.jobs.recovery.restore.tables.selection import (
-    WHOLE_SERVER,
-    TableSelection,
-    parse_patterns,
-    select_tables,
-)
+from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import check_filtering, follow_schema
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
@@ -48,6 +44,7 @@ from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, Seri
 from kingbus_node.jobs.recovery.undo.spare.sessions import ComparisonSessions, end_comparison
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message, ProblemError
 from kingbus_node.util.startup import free_large_buffers
 from kingbus_node.util.suggestions import shell_words
 
@@ -56,8 +53,20 @@ class NothingToCompareError(Exception):
     """By the schema of their time, the binlog has all that the transactions did to the wanted tables."""
 
 
-class SpareRestore:
-    """One restore of the spare. Methods raise OperationError, ServerError, StoreError and OSError."""
+class _Replay(Protocol):
+    def __call__(self, original: OriginalTransaction, *, before: bool) -> None:
+        """Replay the binlogs on the spare up to just before a transaction, or just after it."""
+
+
+class SpareRestore(ABC):
+    """One restore of the spare server. Methods raise OperationError, ServerError, StoreError and OSError.
+
+    It loads a backup, and replays the binlogs up to the first incomplete transaction. A subclass then compares.
+
+    :ivar file: after `run`, the spare's binlog file in which the rows of the `differences` begin
+    :ivar lost: the tables that the transactions have dropped or emptied, as they were before that
+    :ivar series: the transactions, if they were compared together
+    """
 
     def __init__(
         self,
@@ -67,14 +76,18 @@ class SpareRestore:
         wants: Callable[[TableName], bool],
         listen: Address | None,
         directory: Path,
-        series_log: ClusterLog | None,
     ) -> None:
-        """With a `series_log`, the tables are compared only once, and `run` also raises NotTraceableError."""
-        self.series: Series | None = None
-        self._series_log = series_log
-        self.file = ""  # the spare's binlog in which the rows begin
+        """Set up the restore, and change nothing yet.
+
+        :param incomplete: the transactions, oldest first, each with the tables whose rows its events do not have whole
+        :param wants: tells whether the user has selected a table
+        :param listen: where the spare fetches binlogs from this command; None for a free port
+        :param directory: for temporary files
+        """
+        self.file = ""
         self.differences: list[Difference] = []
         self.lost: list[StoredTable] = []
+        self.series: Series | None = None
         self._context = context
         self._spare = spare
         self._originals = list(incomplete)
@@ -82,10 +95,17 @@ class SpareRestore:
         self._listen = listen
         self._directory = directory
         self._ignores_case = read_variable(spare, "lower_case_table_names") != "0"
-        self._affected = AffectedTableFinder(
-            incomplete, wants, AllowedTables(ReplayFilter(("*.*",)), ignore_case=self._ignores_case).fold
-        )
-        self._numbers = count()
+        fold = AllowedTables(ReplayFilter(("*.*",)), ignore_case=self._ignores_case).fold
+        self._affected = AffectedTableFinder(incomplete, wants, fold)
+        self._numbers = count()  # for the names of directories and of work tables
+
+    @abstractmethod
+    def _all_tables(self) -> list[TableName]:
+        """Return the tables that are compared for any of the transactions, once `_find_tables` has run."""
+
+    @abstractmethod
+    def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
+        """Replay the transactions and compare their tables, on a server that is just before the first of them."""
 
     def run(self) -> list[str]:
         """Find and log the differences, and return the restore's notes. Also raises NothingToCompareError."""
@@ -105,51 +125,36 @@ class SpareRestore:
             run_while_read_only(spare, FORGET_RECORD)
 
             def at_target() -> None:
-                if isinstance(plan.dump, StoredClone):
+                if isinstance(plan.dump, StoredClone):  # whose definitions only the restored server can show
                     at = plan.start.at and file_position(first.state)
                     start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
-                    self._survey(last, read_definitions(spare), start)
-                self._compare_all(into, plan, last)
+                    self._find_tables(last, read_definitions(spare), start)
+                self._log_differences(into, plan, last)
 
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
-            with standing_in(spare, self._affected.definers if loaded else (), {str(name.database) for name in loaded}):
+            definers = self._affected.definers if loaded else ()  # a whole server has its own accounts
+            with standing_in(spare, definers, {str(name.database) for name in loaded}):
                 notes = into.run(plan, self._serve, self._listen, self._directory, at_target)
         if others := list_some(list(map(str, self._affected.left_out()))):
             notes.append(f"The transactions may also have changed {others}. Your options leave those changes out.")
         return notes
 
     def _open(self, original: OriginalTransaction, *, before: bool) -> closing[Restore]:
+        """Wait until the archive has a transaction, and open its binlogs up to just before it, or just after it."""
         if original.has_gtid:
             target = RestoreTarget(gtid=original.name, before=before)
         else:
             target = RestoreTarget(position=original.start if before else original.end)
         return closing(await_target(self._context, target, self._directory / str(next(self._numbers))))
 
-    def _all_tables(self) -> list[TableName]:
-        if self.series is not None:
-            return list(self.series.tables)
-        return sorted({name for original in self._originals for name in self._affected.tables(original)})
-
-    def _survey(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
+    def _find_tables(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
+        """Follow the schema from the backup's `definitions` through the log, to find each transaction's tables."""
         definitions = map(self._affected.note_definer, definitions)
         follow_schema(self._affected.schema, last, definitions, start, (), self._spare.tick, self._affected.watch)
-        if self._series_log is not None:
-            self._plan_series(self._series_log)
-
-    def _plan_series(self, log: ClusterLog) -> None:
-        tables, parents = self._affected.series_tables()
-        if tables:
-            members = {
-                event_digest(one.event): [*map(tables.index, self._affected.tables(one))] for one in self._originals
-            }
-            first = next(filter(self._affected.tables, self._originals))
-            last = self._originals[-1]
-            self.series = Series(first.start, first.committed, event_digest(last.event), tables, members)
-            self.series.read(log, parents, lambda _transaction, _run: None, self._spare.tick)  # only for its refusals
 
     def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
         """Return the tables to restore, or None if it has to be the whole server."""
-        self._survey(last, definitions, start)
+        self._find_tables(last, definitions, start)
         if not (tables := self._all_tables()):
             raise NothingToCompareError
         try:
@@ -157,47 +162,117 @@ class SpareRestore:
             wanted = parse_patterns(list(map(quote_table, tables)))
             return select_tables(wanted, self._affected.schema, ignore_case=self._ignores_case, must_exist=False)
         except (OperationError, ValueError) as error:
-            self._spare.observer.note(f"The whole server is needed: {str(error).partition(f'. {WHOLE_SERVER}')[0]}.")
+            self._spare.observer.note(Message("The whole server is needed: ", _without_advice(error), "."))
             return None
 
-    def _compare_all(self, into: RestoreInto, plan: RestorePlan, last: Restore) -> None:
-        """Begin on a server that is just before the first transaction."""
+    def _log_differences(self, into: RestoreInto, plan: RestorePlan, last: Restore) -> None:
+        """Compare the tables, and write the rows that differ to a new binlog file of the spare."""
 
-        def advance(original: OriginalTransaction, *, before: bool) -> None:
+        def replay(original: OriginalTransaction, *, before: bool) -> None:
             is_last = original is self._originals[-1] and not before
             with nullcontext(last) if is_last else self._open(original, before=before) as later:
                 into.advance(plan, later, self._serve, self._listen, self._directory)
 
         with closing(ComparisonSessions(self._spare)) as sessions:
-            comparisons: list[Comparison] = []
-            for original in filter(self._affected.tables, self._originals):
-                if original is not self._originals[0]:
-                    advance(original, before=True)
-                if self.series is not None:
-                    comparisons = self._compare_series(
-                        sessions, original, partial(advance, self._originals[-1], before=False)
-                    )
-                    break
-                self._spare.observer.step(f"Find the rows that {original.name} has changed")
-                removal = original.transaction.removal
-                is_emptied = removal is not None and not removal.partitions
-                in_place = is_emptied and original is self._originals[-1]
-                own = self._begin(sessions, original, _read_tables(sessions, self._affected.tables(original)))
-                for comparison in own:
-                    comparison.keep_rows(in_place=in_place)
-                if not in_place:
-                    advance(original, before=False)
-                for comparison in own:
-                    comparison.compare(is_emptied=is_emptied)
-                comparisons += own
+            comparisons = self._compare(sessions, replay)
             sessions.run("FLUSH LOCAL BINARY LOGS")
             self.file = read_binlog_files(self._spare)[-1][0]
             self.differences = [comparison.log() for comparison in comparisons]
 
-    def _compare_series(
-        self, sessions: ComparisonSessions, first: OriginalTransaction, replay: Callable[[], None]
+    def _begin(
+        self, sessions: ComparisonSessions, original: OriginalTransaction, tables: Mapping[TableName, TableDefinition]
     ) -> list[Comparison]:
-        assert self.series is not None
+        """Set up a comparison of each table, just before a transaction. Keep the definitions that it will remove."""
+        comparisons = []
+        for name, table in tables.items():
+            if table.kind != "BASE TABLE":  # another engine is refused only if its rows differ
+                check_kind(original, name, table)
+            comparison = Comparison(sessions, next(self._numbers), original, name, table)
+            # With a key, other rows than the source's would show as conflicts.
+            if original in self._affected.depends_on_order and not comparison.key:
+                reason = f"has LIMIT or RAND() in statement format, and no key of {name} tells which rows that chose"
+                raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+            comparisons.append(comparison)
+        if original.transaction.removal is not None:
+            self.lost += map(StoredTable.of, read_lost_tables(self._spare, original, tables))
+        return comparisons
+
+
+class OneByOneRestore(SpareRestore):
+    """Compares the tables before and after each transaction. That always works, but copies them each time."""
+
+    def _all_tables(self) -> list[TableName]:
+        return sorted({name for original in self._originals for name in self._affected.tables(original)})
+
+    def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
+        comparisons = []
+        for original in filter(self._affected.tables, self._originals):
+            if original is not self._originals[0]:
+                replay(original, before=True)
+            comparisons += self._compare_one(sessions, replay, original)
+        return comparisons
+
+    def _compare_one(
+        self, sessions: ComparisonSessions, replay: _Replay, original: OriginalTransaction
+    ) -> list[Comparison]:
+        """Compare the tables of one transaction, on a server that is just before it."""
+        self._spare.observer.step(f"Find the rows that {original.name} has changed")
+        removal = original.transaction.removal
+        is_emptied = removal is not None and not removal.partitions
+        # If the last transaction removes all rows, it need not run: the tables themselves are the difference.
+        in_place = is_emptied and original is self._originals[-1]
+        comparisons = self._begin(sessions, original, _read_tables(sessions, self._affected.tables(original)))
+        for comparison in comparisons:
+            comparison.keep_rows(in_place=in_place)
+        if not in_place:
+            replay(original, before=False)
+        for comparison in comparisons:
+            comparison.compare(is_emptied=is_emptied)
+        return comparisons
+
+
+class SeriesRestore(SpareRestore):
+    """Compares the tables only before the first transaction and after the last. `run` also raises NotTraceableError.
+
+    That is for transactions whose binlog lacks only cascades, so that `tracing` can divide the difference between them.
+    """
+
+    def __init__(
+        self,
+        context: JobContext,
+        spare: DbaSession,
+        incomplete: Mapping[OriginalTransaction, Collection[TableName]],
+        wants: Callable[[TableName], bool],
+        listen: Address | None,
+        directory: Path,
+        log: ClusterLog,
+    ) -> None:
+        super().__init__(context, spare, incomplete, wants, listen, directory)
+        self._log = log
+
+    def _find_tables(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
+        """Also describe the `series`, unless no wanted table is affected, and check that its log can be traced."""
+        super()._find_tables(last, definitions, start)
+        tables, parents = self._affected.series_tables()
+        if not tables:
+            return
+        members = {
+            event_digest(original.event): [tables.index(name) for name in self._affected.tables(original)]
+            for original in self._originals
+        }
+        first = next(filter(self._affected.tables, self._originals))
+        self.series = Series(first.start, first.committed, event_digest(self._originals[-1].event), tables, members)
+        self.series.read(self._log, parents, lambda _transaction, _run: None, self._spare.tick)  # only for its refusals
+
+    def _all_tables(self) -> list[TableName]:
+        return [] if self.series is None else list(self.series.tables)
+
+    def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
+        if self.series is None:
+            return []
+        first = next(filter(self._affected.tables, self._originals))
+        if first is not self._originals[0]:
+            replay(first, before=True)
         self._spare.observer.step(f"Find the rows that {len(self._originals):,} transactions have changed")
         tables = _read_tables(sessions, self.series.tables)
         if missing := sorted(set(self.series.tables).difference(tables)):
@@ -206,37 +281,29 @@ class SpareRestore:
         comparisons = self._begin(sessions, first, tables)
         for comparison in comparisons:
             comparison.keep_rows(in_place=False)
-        replay()
+        replay(self._originals[-1], before=False)
         for comparison in comparisons:
             comparison.compare(is_emptied=False)
         return comparisons
 
-    def _begin(
-        self, sessions: ComparisonSessions, original: OriginalTransaction, tables: Mapping[TableName, TableDefinition]
-    ) -> list[Comparison]:
-        comparisons = []
-        for name, table in tables.items():
-            if table.kind != "BASE TABLE":  # another engine is refused only if its rows differ
-                check_kind(original, name, table)
-            comparisons.append(Comparison(sessions, next(self._numbers), original, name, table))
-            # With a key, other rows than the source's would show as conflicts.
-            if original in self._affected.depends_on_order and not comparisons[-1].key:
-                reason = f"has LIMIT or RAND() in statement format, and no key of {name} tells which rows that chose"
-                raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
-        if original.transaction.removal is not None:
-            self.lost += map(StoredTable.of, read_lost_tables(self._spare, original, tables))
-        return comparisons
+
+def _without_advice(error: Exception) -> Message:
+    """Return why single tables cannot be restored, without the advice that is meant for a user of the restore."""
+    if isinstance(error, ProblemError):
+        return replace(error.problem, advice="").message
+    return Message(error)
 
 
 def _read_tables(sessions: ComparisonSessions, names: Iterable[TableName]) -> dict[TableName, TableDefinition]:
+    """Return the definitions of those tables that the spare has at this moment."""
     return {name: table for name in names if (table := read_table(sessions.session, name))}
 
 
 def check_kind(original: OriginalTransaction, name: TableName, table: TableDefinition) -> None:
-    """Raise CannotUndoError for a table whose changes no undo takes back."""
+    """Raise CannotUndoError for a table whose changes no undo takes back: any but an InnoDB base table."""
     refuse = original.transaction.cannot_undo
-    others = f"To undo the other tables, add --keep-table {shell_words(name)}"
+    advice = f"To undo the other tables, add --keep-table {shell_words(name)}"
     if table.kind != "BASE TABLE":
-        raise refuse(Obstacle.TABLE_TYPE, f"may have changed {name}, whose type is {table.kind}. {others}")
+        raise refuse(Obstacle.TABLE_TYPE, f"may have changed {name}, whose type is {table.kind}", advice=advice)
     if table.engine != "InnoDB":
-        raise refuse(Obstacle.NON_TRANSACTIONAL, f"may have changed {name}, which is {table.engine}. {others}")
+        raise refuse(Obstacle.NON_TRANSACTIONAL, f"may have changed {name}, which is {table.engine}", advice=advice)

@@ -44,7 +44,10 @@ class Reference(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """The field names are stored on the spare. A transaction is named by its `event_digest`."""
+    """Transactions that the spare compares together. The field names are stored on the spare.
+
+    A transaction is named by its `event_digest`. `start` is where the first one begins, and `last` names the last one.
+    """
 
     start: FilePosition
     committed: int  # Unix microseconds of the first transaction
@@ -65,11 +68,12 @@ class Series:
         """
         reader = _RowReader(self.tables, parents, keep)
         with closing(log.read_file(self.start)) as chunks:
-            reader.add(next(single_events(chunks)))
+            reader.add(next(single_events(chunks)))  # the FORMAT_DESCRIPTION
         for run in log.read_from(self.start, self.committed):
             if isinstance(run, Gap):
-                advice = ". Run the command again" if run.is_temporary else ""
-                raise OperationError(f"cannot read the binlogs between the transactions: {run.reason}{advice}")
+                advice = "Run the command again" if run.is_temporary else ""
+                problem = "cannot read the binlogs between the transactions"
+                raise OperationError(problem, cause=run.reason, advice=advice)
             with suppress(IncompleteError):  # a gap follows
                 for event in single_events(run.chunks):
                     if isinstance(event, bytes) and event[4] in GTID_EVENTS:
@@ -106,11 +110,13 @@ def read_references(spare: DbaSession, children: Mapping[TableName, TableDefinit
 
 
 class _RowReader(TransactionReader):
+    """Passes the row changes of some tables to `keep`, and raises NotTraceableError if they cannot be followed."""
+
     def __init__(
         self, compared: Collection[TableName], parents: Collection[TableName], keep: Callable[[str, RowRun], None]
     ) -> None:
         super().__init__(MAX_EVENT_BYTES)
-        self.current = ""
+        self.current = ""  # the `event_digest` of the open transaction, which the caller sets
         self._compared = set(compared)
         self._wanted = {*compared, *parents}
         self._take = keep
@@ -125,6 +131,7 @@ class _RowReader(TransactionReader):
         self._take(self.current, run)
 
     def _add_xa(self, transaction: Transaction, statement: bytes) -> None:
+        """Refuse an XA transaction that has changed a wanted table, or that was prepared before the series."""
         _, verb, xid = statement.split(b" ", 2)
         if transaction.tables or (verb == b"COMMIT" and xid not in self._unrelated_xa):
             self._refuse(transaction, Obstacle.XA, "is an XA transaction")
@@ -133,6 +140,9 @@ class _RowReader(TransactionReader):
 
     @staticmethod
     def _refuse(transaction: Transaction, obstacle: Obstacle, reason: str) -> None:
+        """Raise NotTraceableError, unless the obstacle is a statement, or a ROLLBACK before any change to a wanted
+        table.
+        """
         is_unrelated = obstacle is Obstacle.NON_TRANSACTIONAL and not transaction.tables
         if (
             obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated

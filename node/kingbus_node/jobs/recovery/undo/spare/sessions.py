@@ -46,6 +46,9 @@ class ComparisonSessions:
         self.session.run(f"CREATE DATABASE {SCHEMA}")
 
     def _connect(self) -> DbaSession:
+        """Open a further session, which logs nothing and has no time limits. Its named lock lets `end_comparison` find
+        it.
+        """
         spare = self._spare
         lock = _LOCKS[len(self._sessions)]
         session = DbaSession(spare.login, spare.address, job=spare.job)
@@ -53,10 +56,13 @@ class ComparisonSessions:
         if denied := log_whole_rows(session):
             raise OperationError(f"{spare.login.user} may not set {denied} on {spare.address}", Reason.PRIVILEGES)
         session.connection.set_timeout(_TIMEOUT)
-        unlimited = "max_statement_time = 0, check_constraint_checks = 0"
+        if session.dialect.is_mariadb:
+            unlimited = "max_statement_time = 0, check_constraint_checks = 0"
+        else:
+            unlimited = "max_execution_time = 0"
         session.run(
             f"SET SESSION sql_log_bin = 0, sql_big_selects = 1, wait_timeout = {_TIMEOUT}",
-            f"SET SESSION {unlimited if session.dialect.is_mariadb else 'max_execution_time = 0'}",
+            f"SET SESSION {unlimited}",
             "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # a copy then locks no rows
             EXACT_SESSION,
             f"DO GET_LOCK('{lock}', 0)",
@@ -72,7 +78,7 @@ class ComparisonSessions:
         return self.run_all([statement])[0]
 
     def run_all(self, statements: Sequence[str]) -> list[str]:
-        """Run up to `CONNECTIONS` statements at once."""
+        """Run up to `CONNECTIONS` statements at once, and return the first value of each. Ctrl-C kills them."""
         while len(self._sessions) < len(statements):
             self._connect()
         work = zip(self._sessions, statements, strict=False)
@@ -89,6 +95,7 @@ class ComparisonSessions:
         return [future.result() for future in futures]
 
     def count(self, tables: Iterable[str]) -> int:
+        """Return the number of rows in all the tables together. Each name may be followed by a WHERE clause."""
         return sum(map(int, self.run_all([f"SELECT COUNT(*) FROM {table}" for table in tables])))
 
     def store(self, selects: Mapping[str, str]) -> int:
@@ -110,10 +117,10 @@ class ComparisonSessions:
         session = self.session
         if session.dialect.is_mariadb:
             name = f"server_id = {min(read_position(session).writers(), default=server_id)}"
-            own = []
+            reset = []
         else:
             name = f"gtid_next = '{uuid.uuid4()}:1'"
-            own = ["SET SESSION gtid_next = AUTOMATIC"]
+            reset = ["SET SESSION gtid_next = AUTOMATIC"]
         session.run("SET SESSION sql_log_bin = 1", f"SET SESSION {name}")
         self.run(statement)
-        session.run(*own, "SET SESSION sql_log_bin = 0")
+        session.run(*reset, "SET SESSION sql_log_bin = 0")

@@ -1,13 +1,18 @@
-"""Complete a mistake with the differences from a spare server."""
+"""Complete a mistake with the differences from a spare server.
+
+A difference is the rows of one table that differ before and after a transaction. It stands in for the row events that
+the binlog lacks. The spare keeps a record of its differences, so a second run finds them there and restores nothing.
+"""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.table_names import TableName
@@ -28,18 +33,23 @@ from kingbus_node.jobs.recovery.undo.advice import spare_helps
 from kingbus_node.jobs.recovery.undo.later_log import LaterLog
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction, TransactionPart
-from kingbus_node.jobs.recovery.undo.request import UndoRequest
+from kingbus_node.jobs.recovery.undo.request import SpareServer, UndoRequest
 from kingbus_node.jobs.recovery.undo.selection import Selection
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
 from kingbus_node.jobs.recovery.undo.spare.incomplete import find_incomplete
 from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes, ordered_rows
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
-from kingbus_node.jobs.recovery.undo.spare.restore import NothingToCompareError, SpareRestore, check_kind
+from kingbus_node.jobs.recovery.undo.spare.restore import (
+    NothingToCompareError,
+    OneByOneRestore,
+    SeriesRestore,
+    check_kind,
+)
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Text
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.threads import in_thread
 
 MAX_COMPARED: Final = 100
@@ -48,6 +58,90 @@ MIN_SERIES: Final = 5
 """Transactions from which one comparison for all is worth the risk of having to load the spare twice."""
 
 _PING_INTERVAL: Final = 10.0  # seconds
+
+_Incomplete: TypeAlias = Mapping[OriginalTransaction, Collection[TableName]]
+"""The transactions that need a spare server, each with the tables whose rows its events do not have whole."""
+
+
+class _Method(Enum):
+    """The ways to compare the tables of several transactions."""
+
+    ONE_BY_ONE = auto()
+    AS_SERIES = auto()  # once for all. This may fail with NotTraceableError, even after the restore
+
+
+@dataclass(frozen=True, slots=True)
+class _SpareWork:
+    """Gets the differences of the incomplete transactions from a locked spare server.
+
+    :ivar patterns: identifies the options that select tables; empty if all are selected
+    :ivar directory: for temporary files
+    """
+
+    context: JobContext
+    server: SpareServer
+    spare: DbaSession
+    log: ClusterLog
+    mistake: Mistake
+    incomplete: _Incomplete
+    patterns: list[str]
+    directory: Path
+
+    def complete_mistake(self) -> None:
+        """Compare many transactions as a series if they allow it, and otherwise one by one."""
+        is_series = len(self.incomplete) >= MIN_SERIES and not _series_obstacle(self.incomplete)
+        try:
+            self._complete(_Method.AS_SERIES if is_series else _Method.ONE_BY_ONE)
+        except NotTraceableError as error:
+            _check_count(self.incomplete, str(error))
+            self.context.observer.note(f"The transactions are compared one by one, because {error}.")
+            self._complete(_Method.ONE_BY_ONE)
+
+    def _complete(self, method: _Method) -> None:
+        """Give the mistake the differences that an earlier run has left on the spare, or else find them anew."""
+        record = SpareRecord.read(self.spare)
+        if record is not None and self._is_reusable(record):
+            self.context.observer.note(
+                f"{self.spare.address} has the rows from an earlier run, so nothing is restored."
+            )
+        else:
+            record = self._restore(method)
+        _read_record(self.spare, record, self.log, self.mistake, self.incomplete)
+
+    def _is_reusable(self, record: SpareRecord) -> bool:
+        """Return whether a record is from the same archive, and covers all the transactions and selected tables."""
+        if record.archive != str(self.context.archive_name):
+            return False
+        if record.patterns and list(record.patterns) != self.patterns:
+            return False
+        if record.series is None:
+            return set(self._events()) <= set(record.events)
+        digests = {event_digest(original.event) for original in self.incomplete}
+        return digests <= record.series.members.keys() and not _series_obstacle(self.incomplete)
+
+    def _events(self) -> list[str]:
+        """Return the transactions and their incomplete tables, as `SpareRecord.events` stores them."""
+        return [
+            f"{original.event.hex()} {name}" for original, names in self.incomplete.items() for name in ("", *names)
+        ]
+
+    def _restore(self, method: _Method) -> SpareRecord:
+        """Restore the spare, compare the tables, and store the record of the differences there."""
+        arguments = self.context, self.spare, self.incomplete, self.mistake.matches, self.server.listen, self.directory
+        restore = SeriesRestore(*arguments, self.log) if method is _Method.AS_SERIES else OneByOneRestore(*arguments)
+        notes = restore.run()
+        record = SpareRecord(
+            archive=str(self.context.archive_name),
+            events=self._events() if restore.series is None else (),
+            patterns=self.patterns,
+            file=restore.file,
+            differences=restore.differences,
+            lost=restore.lost,
+            notes=notes,
+            series=restore.series,
+        )
+        run_while_read_only(self.spare, *record.statements())
+        return record
 
 
 def complete_from_spare(
@@ -58,50 +152,42 @@ def complete_from_spare(
     mistake: Mistake,
     selection: Selection,
     *,
-    whole: bool,
+    compares_all: bool,
 ) -> None:
-    """Give the mistake the row changes that the binlog lacks, or with `whole`, all. This changes the spare, even in a
-    dry run. Raises OperationError, ServerError, ConfigError, StoreError, sqlite3.Error and OSError.
+    """Give the mistake the row changes that the binlog lacks. With `compares_all`, replace the logged ones too.
+
+    This changes the spare, even in a dry run. Raises OperationError, ServerError, ConfigError, StoreError,
+    sqlite3.Error and OSError.
     """
-    assert request.spare is not None
-    incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, whole=whole)
+    server = request.spare
+    assert server is not None
+    incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, compares_all=compares_all)
     if not incomplete:
         return
     _check_transactions(source, incomplete)
     selection.follow_cascades(incomplete)
-    if not str(request.choice):  # which may leave out any table
+    if not str(request.choice):  # --type or a choice of columns may leave out any table
         _check_tables(source, log, incomplete)
     if context.dry_run:
-        context.observer.note(f"A dry run leaves the source alone, but does its work on {request.spare}.")
-    logins = [*map(Login.read, filter(None, [request.spare_defaults_file])), context.login]
+        context.observer.note(f"A dry run leaves the source alone, but does its work on {server.address}.")
+    logins = [Login.read(server.defaults_file)] if server.defaults_file else []
+    logins.append(context.login)
     context = replace(context, observer=_WithoutDryRun(context.observer), archive_name=log.archive.parts[-1].name)
     with (
         _kept_alive(source),
-        workspace("undo", request.cache_dir, request.spare, request.listen) as directory,
-        closing(_log_in(logins, request.spare, context.observer)) as spare,
+        workspace("undo", request.cache_dir, server.address, server.listen) as directory,
+        closing(_log_in(logins, server.address, context.observer)) as spare,
     ):
         _check_binlog(spare)
         spare.lock()
-
-        def complete(series_log: ClusterLog | None) -> None:
-            record = _find_differences(
-                context, request, spare, mistake, incomplete, directory, series_log, selection.key
-            )
-            _read_record(spare, record, log, mistake, incomplete)
-
         try:
-            try:
-                complete(log if len(incomplete) >= MIN_SERIES and not _series_obstacle(incomplete) else None)
-            except NotTraceableError as error:
-                _check_count(incomplete, str(error))
-                context.observer.note(f"The transactions are compared one by one, because {error}.")
-                complete(None)
-        except NothingToCompareError:
+            _SpareWork(context, server, spare, log, mistake, incomplete, selection.key, directory).complete_mistake()
+        except NothingToCompareError:  # the logged rows are enough after all
             for original in incomplete:
-                mistake.drop_events(original, ())
+                mistake.drop_events(original, tables=())
 
 
-def _series_obstacle(incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> str:
+def _series_obstacle(incomplete: _Incomplete) -> str:
     """Return why the transactions' own events rule a `Series` out, or ''."""
     for original, tables in incomplete.items():
         if original.transaction.refusal is not None:
@@ -112,6 +198,7 @@ def _series_obstacle(incomplete: Mapping[OriginalTransaction, Collection[TableNa
 
 
 def _check_count(incomplete: Collection[OriginalTransaction], obstacle: str) -> None:
+    """Refuse too many transactions if they have to be compared one by one. `obstacle` says why they do, or is ''."""
     if obstacle and len(incomplete) > MAX_COMPARED:
         raise CannotUndoError(
             f"the spare server has to compare {len(incomplete):,} transactions one by one, because {obstacle}. One "
@@ -120,7 +207,7 @@ def _check_count(incomplete: Collection[OriginalTransaction], obstacle: str) -> 
         )
 
 
-def _check_transactions(source: DbaSession, incomplete: Mapping[OriginalTransaction, Collection[TableName]]) -> None:
+def _check_transactions(source: DbaSession, incomplete: _Incomplete) -> None:
     """Refuse before the restore what would be refused after it."""
     for original in incomplete:
         transaction = original.transaction
@@ -142,19 +229,23 @@ def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Or
         original.transaction.removal for original in incomplete
     ):  # only its old definition tells what may follow that
         return
+    # Look for later DDL on those tables. For that, a mistake with one change to each of them will do.
     with closing(Mistake()) as sketch:
         for original in incomplete:
             parts = {
-                name: TransactionPart(original, name, 1, 1) for name in original.transaction.tables if name in present
+                name: TransactionPart(original, name, rows=1, rows_left=1)
+                for name in original.transaction.tables
+                if name in present
             }
             sketch.originals.append(replace(original, parts=parts))
-        since = LaterLog(sketch, log, str)
-        since.catch_up(source)
-        since.take_migrations()
-        since.check()
+        later_log = LaterLog(sketch, log, fold=str)
+        later_log.catch_up(source)
+        later_log.take_migrations()  # which are no reason to refuse yet
+        later_log.check()
 
 
 def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSession:
+    """Log in to the spare server with the first of the `logins` that it accepts."""
     with first_login():
         try:
             return log_in(logins, address, observer, "--spare-defaults-file", Job.FILL | Job.READ_BINLOG)
@@ -162,10 +253,11 @@ def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSes
             if not isinstance(error.__cause__, Refused):
                 raise
             advice = "Give --spare-defaults-file the login of an administrator of the spare server"
-            raise OperationError(f"{error.__cause__}. {advice}", Reason.LOGIN) from error
+            raise OperationError(Message(error.__cause__), Reason.LOGIN, advice=advice) from error
 
 
 def _check_binlog(spare: DbaSession) -> None:
+    """Refuse a spare server whose binlog is off or has filters."""
     status = read_binlog_status(spare)
     if status is None or status.filters:
         remedy = "with --log-bin" if status is None else f"without {' and '.join(status.filters)}"
@@ -175,36 +267,6 @@ def _check_binlog(spare: DbaSession) -> None:
         )
 
 
-def _find_differences(
-    context: JobContext,
-    request: UndoRequest,
-    spare: DbaSession,
-    mistake: Mistake,
-    incomplete: Mapping[OriginalTransaction, Collection[TableName]],
-    directory: Path,
-    series_log: ClusterLog | None,
-    patterns: list[str],
-) -> SpareRecord:
-    archive = str(context.archive_name)
-    events = [f"{original.event.hex()} {name}" for original, names in incomplete.items() for name in ("", *names)]
-    record = SpareRecord.read(spare)
-    if record and record.series is not None:
-        digests = {event_digest(original.event) for original in incomplete}
-        has_all = digests <= record.series.members.keys() and not _series_obstacle(incomplete)
-    else:
-        has_all = record is not None and {*events} <= {*record.events}
-    if record and record.archive == archive and has_all and [*record.patterns] in ([], patterns):
-        context.observer.note(f"{spare.address} has the rows from an earlier run, so nothing is restored.")
-        return record
-    rehearsal = SpareRestore(context, spare, incomplete, mistake.matches, request.listen, directory, series_log)
-    notes = rehearsal.run()
-    record = SpareRecord(archive, events, patterns, rehearsal.file, rehearsal.differences, rehearsal.lost, notes)
-    if rehearsal.series is not None:
-        record = replace(record, events=(), series=rehearsal.series)
-    run_while_read_only(spare, *record.statements())
-    return record
-
-
 def _read_record(
     spare: DbaSession,
     record: SpareRecord,
@@ -212,6 +274,7 @@ def _read_record(
     mistake: Mistake,
     originals: Collection[OriginalTransaction],
 ) -> None:
+    """Read the rows of a record's differences into the mistake. Drop the record if they prove unusable."""
     try:
         if record.series is None:
             _read_differences(spare, record, mistake, originals)
@@ -222,7 +285,8 @@ def _read_record(
         raise
     except BinlogError as error:
         run_while_read_only(spare, FORGET_RECORD)
-        raise OperationError(f"cannot read the binlog of {spare.address}: {error}. Run the command again") from error
+        advice = "Run the command again"
+        raise OperationError(f"cannot read the binlog of {spare.address}", cause=error, advice=advice) from error
     for note in record.notes:
         spare.observer.note(f"From the restore: {note}")
 
@@ -257,27 +321,35 @@ def _trace_series(
 def _read_differences(
     spare: DbaSession, record: SpareRecord, mistake: Mistake, originals: Collection[OriginalTransaction]
 ) -> None:
+    """Replace each transaction's events with its own differences, and add the tables that it has dropped or emptied."""
     named = {original.name: original for original in originals}
     for original in originals:
         mistake.drop_events(original, {one.table for one in record.differences if one.transaction == original.name})
     with closing(LoggedRows(spare, record.file)) as rows:
-        for one in record.differences:
-            old = rows.take(one.table, one.old_rows)
-            new = rows.take(one.table, one.new_rows)
-            for run in ordered_changes(one, old, new, spare.tick):
-                if one.transaction in named:
-                    mistake.add_difference(named[one.transaction], run, one.columns)
-    stored = (
-        one for one in record.lost if one.transaction in named and mistake.matches(one.name, named[one.transaction])
-    )
-    mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
+        for difference in record.differences:  # also those of other transactions, whose rows have to be passed
+            old = rows.take(difference.table, difference.old_rows)
+            new = rows.take(difference.table, difference.new_rows)
+            for run in ordered_changes(difference, old, new, spare.tick):
+                if difference.transaction in named:
+                    mistake.add_difference(named[difference.transaction], run, difference.columns)
+    for stored in record.lost:
+        if stored.transaction in named and mistake.matches(stored.name, named[stored.transaction]):
+            mistake.lost.append(stored.lost_by(named[stored.transaction]))
+    _warn_of_missing_tables(spare.observer, mistake, originals)
+
+
+def _warn_of_missing_tables(observer: Observer, mistake: Mistake, originals: Collection[OriginalTransaction]) -> None:
+    """Warn of each table that a DROP or a TRUNCATE names, and that the restored server did not have.
+
+    The statement may have had IF EXISTS, or the table was created outside the binlog.
+    """
     found = {(lost.original, str(lost.name).lower()) for lost in mistake.lost}
-    for original in (original for original in originals if original.transaction.removal):
-        for name in original.transaction.tables:  # named with IF EXISTS, or created outside the binlog
+    for original in originals:
+        if not original.transaction.removal:
+            continue
+        for name in original.transaction.tables:
             if None not in name and (original, str(name).lower()) not in found:
-                spare.observer.note(
-                    f"Warning: the restore has no {name} before {original.name}, so it does not return."
-                )
+                observer.note(f"Warning: the restore has no {name} before {original.name}, so it does not return.")
 
 
 @contextmanager
@@ -299,6 +371,8 @@ def _kept_alive(session: DbaSession) -> Iterator[None]:
 
 
 class _WithoutDryRun(Observer):
+    """Passes everything on to the user's observer, but lets sessions change their server even in a dry run."""
+
     def __init__(self, observer: Observer) -> None:
         super().__init__()
         self._observer = observer

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from typing import Final, TypeAlias
 
@@ -44,6 +44,13 @@ GROUP BY tab, mark HAVING SUM(n) <> 0 LIMIT 1
 
 
 class _TracedTable:
+    """A compared table. Columns are named by their positions.
+
+    :ivar key: the columns that identify a row: those of its key, or else all that are not generated
+    :ivar references: the columns of each cascading foreign key that it has as the child, by the key's number
+    :ivar marked: the columns in which the traced rows must equal the spare's in the end
+    """
+
     def __init__(self, number: int, difference: Difference, references: Sequence[Reference]) -> None:
         self.number = number
         self.mapped: MappedTable | None = None  # of the stored images
@@ -68,22 +75,28 @@ class Tracer:
 
     def load(self, old: Iterable[RowRun], new: Iterable[RowRun]) -> None:
         """Enter a table's differing rows from before and after the series, which are given as inserts."""
-        for runs in (old, new):
-            for run in runs:
-                table = self._tables[run.table.map.name]
-                table.mapped = run.table
-                for row in map(run.table.values, run.after or ()):
-                    if runs is old:
-                        self._write(table, row, _BEFORE)
-                    else:
-                        self._expect(table, row)
+        for table, row in self._rows_of(old):
+            self._write(table, row, _BEFORE)
+        for table, row in self._rows_of(new):
+            self._expect(table, row)
+
+    def _rows_of(self, inserts: Iterable[RowRun]) -> Iterator[tuple[_TracedTable, _Row]]:
+        """Yield each inserted row with its table, which gets the table map of those rows."""
+        for run in inserts:
+            table = self._tables[run.table.map.name]
+            table.mapped = run.table
+            for image in run.after or ():
+                yield table, run.table.values(image)
 
     def apply(self, transaction: str, run: RowRun) -> None:
+        """Apply the row changes of one event and their cascades. A parent that is not compared only cascades."""
         name = run.table.map.name
-        if (table := self._tables.get(name)) is None and run.before is None:
+        table = self._tables.get(name)
+        if table is None and run.before is None:  # an insert does not cascade
             return
         for change in run.changes():
-            before, after = (None if one is None else run.table.values(one) for one in (change.before, change.after))
+            before = None if change.before is None else run.table.values(change.before)
+            after = None if change.after is None else run.table.values(change.after)
             if table is not None:
                 table.mapped = table.mapped or run.table
                 if before is not None:
@@ -111,29 +124,43 @@ class Tracer:
         return None if table.mapped is None else (RowRun(table.mapped, None, old), RowRun(table.mapped, None, new))
 
     def _cascade(self, transaction: str, parent: TableName, before: _Row, after: _Row | None) -> None:
+        """Pass the change of a parent row on to its children, and so on. `after` is None for a delete."""
         for number, reference in self._references_to[parent]:
             rule = reference.on_delete if after is None else reference.on_update
-            value = _digest(before, reference.referenced)
-            if rule not in ("CASCADE", "SET NULL") or (after and _digest(after, reference.referenced) == value):
+            if rule not in ("CASCADE", "SET NULL"):
                 continue
-            table = self._tables[reference.child]
+            value = _digest(before, reference.referenced)
+            if after and _digest(after, reference.referenced) == value:  # the update has kept the referenced columns
+                continue
             version = 0
             # One at a time, because the cascade from a child may reach its siblings.
             while found := self._db.execute(_FIND_CHILD, (number, value, version)).fetchone():
-                assert table.mapped is not None
                 version, image = found
                 self._remove(version, transaction)
-                if after is None and rule == "CASCADE":
-                    if self._references_to[reference.child]:
-                        self._cascade(transaction, reference.child, table.mapped.values(image), None)
-                    continue
-                key = (after[at] if after and rule == "CASCADE" else None for at in reference.referenced)
-                old = table.mapped.values(image)
-                new = old | dict(zip(reference.columns, key, strict=True))
-                self._write(table, new, transaction)
-                self._cascade(transaction, reference.child, old, new)
+                self._change_child(transaction, reference, rule, image, after)
+
+    def _change_child(
+        self, transaction: str, reference: Reference, rule: str, image: bytes, new_parent: _Row | None
+    ) -> None:
+        """Follow a rule for a child whose old version has been removed: leave it deleted, or write its new version."""
+        table = self._tables[reference.child]
+        assert table.mapped is not None
+        if new_parent is None and rule == "CASCADE":
+            if self._references_to[reference.child]:
+                self._cascade(transaction, reference.child, table.mapped.values(image), None)
+            return
+        key: list[bytes | None]
+        if new_parent and rule == "CASCADE":
+            key = [new_parent[at] for at in reference.referenced]
+        else:
+            key = [None] * len(reference.referenced)
+        old = table.mapped.values(image)
+        new = old | dict(zip(reference.columns, key, strict=True))
+        self._write(table, new, transaction)
+        self._cascade(transaction, reference.child, old, new)
 
     def _find(self, table: _TracedTable, row: _Row) -> int:
+        """Return the id of the current version of a row that an event changes. Add one if the row is not known yet."""
         query = "SELECT id FROM versions WHERE tab = ? AND key = ? AND remover IS NULL LIMIT 1"
         if found := self._db.execute(query, (table.number, _digest(row, table.key))).fetchone():
             return int(found[0])
@@ -141,6 +168,7 @@ class Tracer:
         return self._write(table, row, _BEFORE)
 
     def _write(self, table: _TracedTable, row: _Row, writer: str) -> int:
+        """Add a version of a row, which the transaction `writer` has written, and return its id."""
         assert table.mapped is not None
         fields = table.number, _digest(row, table.key), _digest(row, table.marked), writer
         version = self._db.execute("INSERT INTO versions VALUES (NULL, ?, ?, ?, ?, NULL)", fields).lastrowid
@@ -155,6 +183,7 @@ class Tracer:
         self._db.execute("UPDATE versions SET remover = ? WHERE id = ?", (transaction, version))
 
     def _expect(self, table: _TracedTable, row: _Row) -> None:
+        """Note a row that must exist after the series."""
         self._db.execute("INSERT INTO expected VALUES (?, ?)", (table.number, _digest(row, table.marked)))
 
 
