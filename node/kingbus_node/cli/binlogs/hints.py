@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, auto
+from typing import assert_never
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.table_names import ChangeKind
@@ -40,6 +41,8 @@ class RecoveryHint(Enum):
             case RecoveryHint.RESTORE_UNTIL_POSITION:
                 purpose = "To get a table as it was before DDL"
                 command = suggest("restore", "--into", "HOST:PORT", "--table", "TABLE", "--until-position", *selection)
+            case _:
+                assert_never(self)
         return f"{purpose}: {spelling().command(command)}"
 
 
