@@ -14,9 +14,10 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.selection import InseparableError
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import Suggestion, suggest
 
 _NAMED_TABLES: Final = 20
@@ -32,39 +33,64 @@ def spare_helps(transaction: Transaction) -> bool:
 
 def with_advice(
     refusal: CannotUndoError,
-    origins: Sequence[Origin],
+    originals: Sequence[OriginalTransaction],
     source: DbaSession,
     arguments: Sequence[str],
     *,
     has_spare: bool,
 ) -> CannotUndoError:
-    """Add the command that gets the rows from a backup. `arguments`: those of the undo, as the user gave them."""
-    if not origins or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
-        return CannotUndoError(f"cannot undo: {refusal}", refusal.obstacle)
-    if isinstance(refusal, InseparableError):
+    """Return the refusal as the user sees it, with a command that gets the rows back in another way if there is one.
+
+    `originals` are the transactions to undo, and `arguments` those of the undo as the user gave them.
+    """
+    if not originals or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
+        advice = Message()
+    elif isinstance(refusal, InseparableError):
         command = suggest("binlogs undo", *arguments, "--whole-transactions")
-        advice = "If the other changes of these transactions were wrong too, undo them all"
-        return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
-    tables = list(dict.fromkeys(table for origin in origins for table in origin.transaction.tables))
-    helps = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
-    helps = helps and not has_spare and all(spare_helps(origin.transaction) for origin in origins)
-    with suppress(ServerError):  # which must not hide the refusal
-        tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, origins)]))
-        present = filter(None, (read_table(source, table) for table in tables))
-        helps = helps and all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
-    if helps:
-        command = suggest("binlogs undo", *arguments, "--spare", "HOST:PORT")
-        where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
-        advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
+        advice = Message("If the other changes of these transactions were wrong too, undo them all: ", command)
     else:
-        command = _restore(origins[0], tables)
-        advice = "To get the old rows from a backup, on a spare server"
-    return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
+        advice = _advise_backup(refusal, originals, source, arguments, has_spare=has_spare)
+    return CannotUndoError("cannot undo", refusal.obstacle, cause=refusal, advice=advice)
 
 
-def _cascaded_tables(source: DbaSession, origins: Sequence[Origin]) -> list[TableName]:
+def _advise_backup(
+    refusal: CannotUndoError,
+    originals: Sequence[OriginalTransaction],
+    source: DbaSession,
+    arguments: Sequence[str],
+    *,
+    has_spare: bool,
+) -> Message:
+    """Suggest the same undo with --spare if that can work, and otherwise a restore of the tables."""
+    tables = list(dict.fromkeys(table for original in originals for table in original.transaction.tables))
+    can_use_spare = not has_spare and _spare_overcomes(refusal, originals)
+    with suppress(ServerError):  # which must not hide the refusal
+        tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, originals)]))
+        can_use_spare = can_use_spare and _are_innodb(source, tables)
+    if not can_use_spare:
+        return Message("To get the old rows from a backup, on a spare server: ", _restore(originals[0], tables))
+    where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
+    command = suggest("binlogs undo", *arguments, "--spare", "HOST:PORT")
+    return Message(f"To undo it{where} from a backup, with an empty server at HOST:PORT: ", command)
+
+
+def _spare_overcomes(refusal: CannotUndoError, originals: Sequence[OriginalTransaction]) -> bool:
+    """Return whether a spare server overcomes this refusal, and also that of each of the transactions."""
+    needs_backup = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
+    return needs_backup and all(spare_helps(original.transaction) for original in originals)
+
+
+def _are_innodb(source: DbaSession, names: Sequence[TableName]) -> bool:
+    """Return whether those of the tables that exist are all InnoDB base tables, which alone an undo can change."""
+    present = filter(None, (read_table(source, name) for name in names))
+    return all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
+
+
+def _cascaded_tables(source: DbaSession, originals: Sequence[OriginalTransaction]) -> list[TableName]:
     """Return the tables to which the source's present foreign keys can pass the transactions' row changes on."""
-    parents = {table for origin in origins if not origin.transaction.has_ddl for table in origin.transaction.tables}
+    parents = {
+        table for original in originals if not original.transaction.has_ddl for table in original.transaction.tables
+    }
     found: set[TableName] = set()
     while parents:
         keys = read_foreign_keys(source, parents, may_list=source.grants.has("PROCESS"))
@@ -73,10 +99,12 @@ def _cascaded_tables(source: DbaSession, origins: Sequence[Origin]) -> list[Tabl
     return sorted(found)
 
 
-def _restore(first: Origin, tables: Sequence[TableName]) -> Suggestion:
-    """Return the command that restores the tables as they were before the transactions."""
-    if len(tables) > _NAMED_TABLES:
+def _restore(first: OriginalTransaction, tables: Sequence[TableName]) -> Suggestion:
+    """Return the command that restores the tables as they were before the `first` of the transactions."""
+    if len(tables) > _NAMED_TABLES:  # name their whole databases instead
         tables = list(dict.fromkeys(table._replace(table=None) for table in tables))
-    options = [word for table in [*map(str, tables)] or ["DATABASE.TABLE"] for word in ("--table", table)]
-    target = "--before-gtid" if first.has_gtid else "--until-position"
-    return suggest("restore", "--into", "HOST:PORT", *options, target, first.name)
+    names = [str(table) for table in tables] or ["DATABASE.TABLE"]
+    options = [word for name in names for word in ("--table", name)]
+    if first.has_gtid:
+        return suggest("restore", "--into", "HOST:PORT", *options, "--before-gtid", first.name)
+    return suggest("restore", "--into", "HOST:PORT", *options, "--until-position", first.name)

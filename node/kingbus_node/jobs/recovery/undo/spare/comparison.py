@@ -16,9 +16,9 @@ from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.jobs.recovery.inversion.forms import EXACT_SESSION
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA, Difference
-from kingbus_node.jobs.recovery.undo.spare.workbench import CONNECTIONS, Workbench
+from kingbus_node.jobs.recovery.undo.spare.sessions import CONNECTIONS, ComparisonSessions
 
 _SLICED_RANGE: Final = 10_000  # of keys, from which several connections share a table
 _INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
@@ -27,44 +27,62 @@ _INDEX: Final = f"{SCHEMA}.lookup"
 
 
 class Comparison:
-    """One table around one transaction. In its SQL, ``o`` is a row from before that, and ``n`` one from after it."""
+    """Compares one table before and after one transaction. Call `keep_rows`, `compare` and `log`, in that order.
 
-    def __init__(self, bench: Workbench, number: int, origin: Origin, name: TableName, table: TableDefinition) -> None:
-        self._bench = bench
-        self._origin = origin
+    In its SQL, ``o`` is a row from before the transaction, and ``n`` one from after it.
+
+    :ivar key: the columns of the unique key by which rows are paired; empty if the table has none
+    """
+
+    def __init__(
+        self,
+        sessions: ComparisonSessions,
+        number: int,
+        original: OriginalTransaction,
+        name: TableName,
+        table: TableDefinition,
+    ) -> None:
+        """Create the table through which the rows will be logged. `number` makes the names of work tables unique."""
+        self._sessions = sessions
+        self._original = original
         self._name = name
         self._definition = table
         self._table = quote_table(name)
         self._prefix = f"{SCHEMA}.t{number}"
         self._logged = f"{self._prefix}_logged"
         self._ranges = ["TRUE"]  # conditions that divide the rows. The next three have a table for each
-        self._copies: list[str] = []
-        self._old: list[str] = []
-        self._new: list[str] = []
+        self._copies: list[str] = []  # all rows before the transaction
+        self._old: list[str] = []  # those that it has changed or deleted
+        self._new: list[str] = []  # the rows that it has changed or inserted, as they are afterwards
         self._stored = [column for column in table.columns if not column.is_virtual]
         self._plain = [column for column in table.columns if not column.formula]
         named = {column.name.lower(): column for column in self._stored}
         self._index = next((one for one in table.unique_indexes if one.finds_rows and {*one.columns} <= {*named}), None)
         self.key = [] if self._index is None else [named[column] for column in self._index.columns]
-        self._rows = self._old_rows = self._new_rows = 0
+        self._rows = 0  # in the copies
+        self._old_rows = 0
+        self._new_rows = 0
         # This has the table's columns, also the hidden ones, but neither its triggers nor its foreign keys.
-        bench.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
+        sessions.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
 
     def keep_rows(self, *, in_place: bool) -> None:
-        """Remember the rows before the transaction. `in_place`: the server will not apply it."""
+        """Copy the rows before the transaction. With `in_place`, the server will not apply it, so no copy is needed."""
         if in_place:
-            self._copies, self._rows = [self._table], self._bench.count([self._table])
+            self._copies = [self._table]
+            self._rows = self._sessions.count([self._table])
             return
         self._ranges = self._divide()
         select = f"SELECT {_listed('o', self._stored)} FROM {self._table} o"
         self._copies, self._rows = self._store("copy", (f"{select} WHERE {one}" for one in self._ranges))
 
     def _divide(self) -> list[str]:
-        """Return a range of a numeric key for each connection."""
+        """Return a condition for each connection that selects a range of the key; only one for a small or other key."""
         if not self.key or self.key[0].type not in _INTEGERS:
             return self._ranges
         first = self.key[0].quoted_name
-        low, high = (int(self._bench.run(f"SELECT {end}({first}) FROM {self._table}") or 0) for end in ("MIN", "MAX"))
+        low, high = (
+            int(self._sessions.run(f"SELECT {end}({first}) FROM {self._table}") or 0) for end in ("MIN", "MAX")
+        )
         if high - low < _SLICED_RANGE:
             return self._ranges
         cuts = [low + (high - low) * number // CONNECTIONS for number in range(1, CONNECTIONS)]
@@ -72,26 +90,33 @@ class Comparison:
         return [f"{first} < {cuts[0]}", *inner, f"{first} >= {cuts[-1]}"]
 
     def _store(self, role: str, selects: Iterable[str]) -> tuple[list[str], int]:
+        """Keep the rows of each query in a new work table. Return those tables, and the number of all their rows."""
         tables = {f"{self._prefix}_{role}_{number}": select for number, select in enumerate(selects)}
-        return list(tables), self._bench.store(tables)
+        return list(tables), self._sessions.store(tables)
 
     def compare(self, *, is_emptied: bool) -> None:
-        """Keep only the rows that differ, after the transaction."""
-        rows = 0 if is_emptied else self._bench.count(f"{self._table} WHERE {one}" for one in self._ranges)
+        """Keep only the rows that differ, after the transaction. `is_emptied` if it was a DROP or a TRUNCATE."""
+        rows = 0 if is_emptied else self._sessions.count(f"{self._table} WHERE {one}" for one in self._ranges)
         if not rows:
-            self._old, self._old_rows = self._copies, self._rows
+            self._old = self._copies
+            self._old_rows = self._rows
             return
         if self.key:
             self._compare_by_key(rows)
         else:
             self._compare_by_values()
-        self._bench.drop([*self._copies, _INDEX])
+        self._sessions.drop([*self._copies, _INDEX])
 
     def _compare_by_key(self, rows: int) -> None:
-        bench = self._bench
+        """Keep the old rows that are gone or differ, and the new rows that differ or have a new key.
+
+        `rows` is the number of rows that the table has now.
+        """
+        sessions = self._sessions
         table = self._table
         first = self.key[0].quoted_name
-        old, new = (f"SELECT {_listed(row, self._stored)} FROM" for row in "on")
+        old = f"SELECT {_listed('o', self._stored)} FROM"
+        new = f"SELECT {_listed('n', self._stored)} FROM"
         on_key = "ON " + " AND ".join(f"o.{column.quoted_name} = n.{column.quoted_name}" for column in self.key)
         differs = f"n.{first} IS NULL OR NOT ({' AND '.join(map(_is_same, self._plain))})"
         changed = (f"{old} {copy} o LEFT JOIN {table} n {on_key} WHERE {differs}" for copy in self._copies)
@@ -102,26 +127,29 @@ class Comparison:
         if rows != self._rows - self._old_rows + self._new_rows:
             key = _listed("", self.key)
             empty = f"SELECT {key} FROM {self._copies[0]} LIMIT 0"
-            bench.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {empty}")
-            bench.run_all([f"INSERT INTO {_INDEX} ({key}) SELECT {key} FROM {copy}" for copy in self._copies])
+            sessions.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {empty}")
+            sessions.run_all([f"INSERT INTO {_INDEX} ({key}) SELECT {key} FROM {copy}" for copy in self._copies])
             added = f"{new} {table} n LEFT JOIN {_INDEX} o {on_key} WHERE o.{first} IS NULL"
-            bench.run(f"INSERT INTO {self._new[0]} ({_listed('', self._stored)}) {added}")
-            self._new_rows = bench.count(self._new)
+            sessions.run(f"INSERT INTO {self._new[0]} ({_listed('', self._stored)}) {added}")
+            self._new_rows = sessions.count(self._new)
 
     def _key_parts(self) -> str:
+        """Return the key's columns as an index definition lists them, with the lengths of any prefixes."""
         assert self._index is not None
         database, table, index = (quote(str(name)) for name in (*self._name, self._index.name))
-        parts = self._bench.session.query(
+        parts = self._sessions.session.query(
             f"SELECT COLUMN_NAME, SUB_PART FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {database} "
             f"AND TABLE_NAME = {table} AND INDEX_NAME = {index} ORDER BY SEQ_IN_INDEX"
         )
         return ", ".join(quote_name(str(column)) + (f"({length})" if length else "") for column, length in parts)
 
     def _compare_by_values(self) -> None:
-        """Keep all copies of each row whose number of copies has changed."""
+        """Compare a table without a key, by digests of whole rows. Keep all copies of each row whose number has
+        changed.
+        """
         digest = _digest(self._plain)
         (copy,) = self._copies
-        self._bench.run(
+        self._sessions.run(
             f"CREATE TABLE {_INDEX} (digest BINARY(32) PRIMARY KEY) ENGINE = InnoDB SELECT digest FROM ("
             f"SELECT {digest} AS digest, -1 AS delta FROM {copy} o UNION ALL SELECT {digest}, 1 "
             f"FROM {self._table} o) counted GROUP BY digest HAVING SUM(delta) <> 0"
@@ -134,13 +162,13 @@ class Comparison:
     def log(self) -> Difference:
         """Write the old and then the new rows to the binlog, once the replay has ended. Also raises CannotUndoError."""
         for rows in (*self._old, *self._new):
-            if self._bench.run(f"SELECT 1 FROM {rows} LIMIT 1"):
+            if self._sessions.run(f"SELECT 1 FROM {rows} LIMIT 1"):
                 self._log_rows(rows)
-        self._bench.drop({*self._old, *self._new, self._logged} - {self._table})
+        self._sessions.drop({*self._old, *self._new, self._logged} - {self._table})
         positions = {column.name.lower(): at for at, column in enumerate(self._definition.columns)}
         others = (index for index in self._definition.unique_indexes if index != self._index and all(index.columns))
         return Difference(
-            self._origin.name,
+            self._original.name,
             self._name,
             self._definition.columns,
             self._old_rows,
@@ -150,21 +178,23 @@ class Comparison:
         )
 
     def _log_rows(self, rows: str) -> None:
-        bench = self._bench
+        """Insert the rows of a work table with the binlog on. Refuse if a stored generated column gets other values."""
+        sessions = self._sessions
         columns = _listed("", self._plain)
         is_computed = self._stored != self._plain
-        bench.run(f"TRUNCATE TABLE {self._logged}")
+        sessions.run(f"TRUNCATE TABLE {self._logged}")
         if is_computed:  # in the zone that its writer most likely had
-            bench.run("SET SESSION time_zone = @@GLOBAL.time_zone")
-        bench.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._origin.server_id)
-        bench.run(EXACT_SESSION)
+            sessions.run("SET SESSION time_zone = @@GLOBAL.time_zone")
+        sessions.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._original.server_id)
+        sessions.run(EXACT_SESSION)
         checksum = f"SELECT SUM(CRC32({_digest(self._stored)})) FROM"
-        if is_computed and bench.run(f"{checksum} {rows} o") != bench.run(f"{checksum} {self._logged} o"):
+        if is_computed and sessions.run(f"{checksum} {rows} o") != sessions.run(f"{checksum} {self._logged} o"):
             reason = f"changed {self._name}, in which a stored column cannot be computed again, as in another time zone"
-            raise self._origin.transaction.cannot_undo(Obstacle.GENERATED_COLUMN, reason)
+            raise self._original.transaction.cannot_undo(Obstacle.GENERATED_COLUMN, reason)
 
 
 def _listed(row: str, columns: Sequence[TableColumn]) -> str:
+    """Return a list of columns for SQL, each qualified with the alias `row` unless that is ''."""
     return ", ".join(f"{row}.{column.quoted_name}" if row else column.quoted_name for column in columns)
 
 
@@ -175,15 +205,19 @@ def _exact(row: str, column: TableColumn) -> str:
         return value
     if column.type in ("bit", "enum", "set"):
         return f"CAST({value} AS UNSIGNED)"
-    return f"SUBSTRING(POINT({value}, 0), 10, 8)" if column.type in ("float", "double") else f"CAST({value} AS BINARY)"
+    if column.type in ("float", "double"):  # a point has the number's bits
+        return f"SUBSTRING(POINT({value}, 0), 10, 8)"
+    return f"CAST({value} AS BINARY)"
 
 
 def _is_same(column: TableColumn) -> str:
+    """Return the condition that a column has exactly the same value in the rows ``o`` and ``n``."""
     same = f"{_exact('o', column)} <=> {_exact('n', column)}"
     name = column.quoted_name
     return f"{same} AND o.{name} <=> n.{name}" if column.type == "json" else same  # a date prints like a string
 
 
 def _digest(columns: Sequence[TableColumn]) -> str:
+    """Return the SQL for a SHA-256 of the exact values of the row ``o``."""
     values = (f"IFNULL(SHA2({_exact('o', column)}, 256), 'N')" for column in columns)
     return f"UNHEX(SHA2(CONCAT({', '.join(values)}), 256))"

@@ -19,7 +19,7 @@ from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.inventory import UNDO_SCHEMA
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.series import Series
 from kingbus_node.util.typed_json import decode, encode
 
@@ -41,7 +41,7 @@ class Difference(NamedTuple):
 
 
 class StoredTable(NamedTuple):
-    """A `LostTable`."""
+    """A `LostTable` in the form in which the spare server stores it as JSON."""
 
     transaction: str
     name: TableName
@@ -52,18 +52,24 @@ class StoredTable(NamedTuple):
 
     @classmethod
     def of(cls, lost: LostTable) -> Self:
-        return cls(lost.origin.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers)
+        return cls(
+            lost.original.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers
+        )
 
-    def lost_by(self, origin: Origin) -> LostTable:
-        removal = origin.transaction.removal
+    def lost_by(self, original: OriginalTransaction) -> LostTable:
+        """Return the `LostTable`, given the transaction that has dropped or emptied it."""
+        removal = original.transaction.removal
         create = CreateTable(self.create, {})
         assert removal is not None
-        return LostTable(origin, removal, self.name, self.definition, create, self.create_database, self.triggers)
+        return LostTable(original, removal, self.name, self.definition, create, self.create_database, self.triggers)
 
 
 @dataclass(frozen=True, slots=True)
 class SpareRecord:
-    """From the start of `file` on, the server's binlog has the old and then the new rows of each difference."""
+    """The differences that a spare server has. The field names are stored there as JSON.
+
+    From the start of `file` on, the server's binlog has the old and then the new rows of each difference.
+    """
 
     archive: str
     events: Sequence[str]  # each GTID event in hex, since names can recur: alone, and with each incomplete table
@@ -86,6 +92,7 @@ class SpareRecord:
         return None
 
     def statements(self) -> list[str]:
+        """Return the statements that store this record on the spare server."""
         return [
             f"CREATE TABLE {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
             f"INSERT INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})",

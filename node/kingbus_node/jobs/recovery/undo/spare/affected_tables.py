@@ -17,7 +17,7 @@ from kingbus_node.jobs.recovery.restore.tables.clauses import SqlText
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.server import list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import Change
-from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
 from kingbus_node.jobs.recovery.undo.spare.definers import trigger_definer
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
@@ -29,20 +29,29 @@ _PROGRAMS: Final = (
 )
 
 
-class Reach:
-    """Watches a survey of the log. `incomplete` is the result of `find_incomplete`."""
+class AffectedTableFinder:
+    """Finds the tables that the spare server has to compare. Give `watch` each change of the replayed log, in order.
+
+    :ivar schema: the tables, triggers and foreign keys at the place up to which the log has been read
+    :ivar depends_on_order: the transactions that would change other rows on a server that reads them in another order
+    :ivar definers: the accounts under which triggers run
+    """
 
     def __init__(
         self,
-        incomplete: Mapping[Origin, Collection[TableName]],
+        incomplete: Mapping[OriginalTransaction, Collection[TableName]],
         wants: Callable[[TableName], bool],
         fold: Callable[[TableName], TableName],
     ) -> None:
+        """Begin with the tables that each `incomplete` transaction names.
+
+        `wants` tells whether the user has selected a table, and `fold` returns a name as the spare compares it.
+        """
         self.schema = Dependencies(fold)
-        self.depends_on_order: set[Origin] = set()  # a server that reads the rows in another order changes others
-        self.definers: set[Account] = set()  # of triggers
-        self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
-        self._origins = {origin.event: origin for origin in incomplete}
+        self.depends_on_order: set[OriginalTransaction] = set()
+        self.definers: set[Account] = set()
+        self._tables = {original: set(map(fold, names)) for original, names in incomplete.items()}
+        self._originals = {original.event: original for original in incomplete}
         self._wants = wants
         self._fold = fold
         # What any transaction has done from the first incomplete one on:
@@ -50,15 +59,18 @@ class Reach:
         self._changed_rows: set[tuple[TableName, ChangeKind]] = set()
         self._changed_by_statement: dict[TableName, str] = {}  # with the first such transaction
 
-    def tables(self, origin: Origin) -> list[TableName]:
+    def tables(self, original: OriginalTransaction) -> list[TableName]:
         """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
-        left = set(filter(self._wants, self._tables[origin]))
-        ordered = list[TableName]()
-        while left:
-            parents = {name for name in left if any(name != child in left for child, _ in self.schema.keys_to(name))}
-            ordered += sorted(left - parents or left)
-            left.difference_update(ordered)
+        remaining = set(filter(self._wants, self._tables[original]))
+        ordered: list[TableName] = []
+        while remaining:
+            childless = {name for name in remaining if not self._has_child_among(name, remaining)}
+            ordered += sorted(childless or remaining)  # in a cycle of foreign keys, every table has a child
+            remaining.difference_update(ordered)
         return ordered
+
+    def _has_child_among(self, parent: TableName, names: Collection[TableName]) -> bool:
+        return any(child != parent and child in names for child, _ in self.schema.keys_to(parent))
 
     def series_tables(self) -> tuple[list[TableName], set[TableName]]:
         """Return the tables to compare for all transactions together, and their parents. They include the tables
@@ -72,48 +84,58 @@ class Reach:
         }
         keys = (key for name in compared & schema.relations.keys() for key in schema.relations[name].keys)
         parents = {key.parent for key in keys if key.cascades}
+        self._check_only_row_events(compared | parents)
+        return sorted(compared), parents
+
+    def _check_only_row_events(self, tables: Collection[TableName]) -> None:
+        """Raise NotTraceableError if a statement may have changed one of the tables during the series."""
         for name, gtid in self._changed_by_statement.items():
-            if None in name or name in compared or name in parents:
+            if None in name or name in tables:
                 what = "their tables" if None in name else name
                 raise NotTraceableError(
                     f"{gtid or 'a transaction'} may have changed {what} by DDL or in statement format"
                 )
-        return sorted(compared), parents
 
     def left_out(self) -> list[TableName]:
         """Return the tables that the transactions reach, and that are not wanted."""
         return sorted({name for names in self._tables.values() for name in names if not self._wants(name)})
 
     def note_definer(self, statement: Statement) -> Statement:
+        """Note the definer if a statement creates a trigger, and return the statement."""
         if definer := trigger_definer(statement):
             self.definers.add(definer)
         return statement
 
     def watch(self, transaction: Transaction, change: Change) -> None:
-        """Raises CannotUndoError."""
+        """Take account of a statement, or of a table and a kind of row change. Raises CannotUndoError."""
+        original = self._originals.get(transaction.event)  # None for the application's other transactions
+        if original is not None:
+            self._has_begun = True
         if isinstance(change, Statement):
-            self.note_definer(change)
-        origin = self._origins.get(transaction.event)
-        self._has_begun |= origin is not None
-        if self._has_begun and isinstance(change, Statement):
-            for name in self.schema.affected_by(change):
-                self._changed_by_statement.setdefault(name, transaction.gtid)
-        elif self._has_begun and not isinstance(change, Statement):
+            self._watch_statement(change, transaction.gtid, original)
+            return
+        if self._has_begun:
             self._changed_rows.add(change)
-        if origin is None:
-            return
+        if original is not None:
+            self._tables[original].update(self._cascaded(*change))
+
+    def _watch_statement(self, statement: Statement, gtid: str, original: OriginalTransaction | None) -> None:
+        """Note the tables that a statement can reach. `original` is its transaction, if that is an incomplete one."""
         schema = self.schema
-        tables = self._tables[origin]
-        if isinstance(change, Statement):
-            self._check_repeatable(origin, change)
-            found = schema.affected_by(change)
-            if any(None in name for name in found):
-                found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
-            tables.update(found)
+        self.note_definer(statement)
+        if self._has_begun:
+            for name in schema.affected_by(statement):
+                self._changed_by_statement.setdefault(name, gtid)
+        if original is None:
             return
-        tables.update(self._cascaded(*change))
+        self._check_repeatable(original, statement)
+        found = schema.affected_by(statement)
+        if any(None in name for name in found):  # it may have changed any table
+            found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
+        self._tables[original].update(found)
 
     def _cascaded(self, parent: TableName, kind: ChangeKind) -> set[TableName]:
+        """Return the tables that foreign keys can change when rows of `parent` are deleted or updated."""
         schema = self.schema
         tables = set[TableName]()
         for child, key in schema.keys_to(self._fold(parent)):
@@ -121,15 +143,18 @@ class Reach:
                 tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))
         return tables
 
-    def _check_repeatable(self, origin: Origin, statement: Statement) -> None:
+    def _check_repeatable(self, original: OriginalTransaction, statement: Statement) -> None:
+        """Refuse a statement whose result a replay would not repeat. Note one whose result depends on the order of
+        rows.
+        """
         if statement.truncated:  # it would seem to have every word
             return
         sql = SqlText(statement.text, statement)
         if function := next((name for name in _UNREPEATABLE if sql.mentions(name, "(")), None):
             reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
-            raise origin.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+            raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
         if sql.mentions("LIMIT") or sql.mentions("RAND", "("):
-            self.depends_on_order.add(origin)
+            self.depends_on_order.add(original)
 
 
 def read_definitions(server: DbaSession) -> Iterator[Statement]:
