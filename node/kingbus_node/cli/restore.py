@@ -32,7 +32,7 @@ from kingbus_node.cli.times import parse_time
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.startup import loading_modules
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.suggestions import Spelling, shell_words, suggest
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.observer import Observer
@@ -256,7 +256,8 @@ def _show_serving(
     if recovery.end is None:
         note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
         if request.target.timestamp is not None:
-            note += " Later commits, if any, are not archived yet: see kingbus archive status."
+            status = Spelling().command(suggest("archive status"))  # without the user's options: it goes into SQL
+            note += f" Later commits, if any, are not archived yet: see {status}."
             statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client
         click.echo(note, err=True)
     if recovery.cold is not None:

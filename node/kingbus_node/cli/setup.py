@@ -100,7 +100,8 @@ def _describe(result: SetupResult) -> Iterator[str]:
     hosts = ", ".join(result.hosts)
     yield from map(printable, result.notes)
     if not result.added:
-        yield f"{directory} already has files for {hosts}. After a change, {suggest('config apply')} is enough."
+        advice = Message("After a change, ", suggest("config apply"), " is enough.")
+        yield f"{directory} already has files for {hosts}. {printable(advice)}"
         if result.first_script:
             yield f"If the cluster has never been started, run {result.first_script} instead."
     yield f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs."

@@ -42,7 +42,7 @@ def when_waiting(monkeypatch, action):
 
     def note(self, text):
         show(self, text)
-        if WAITING in text:
+        if WAITING in str(text):
             action()
 
     monkeypatch.setattr(Progress, "note", note)

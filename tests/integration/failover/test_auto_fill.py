@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, START_FENCED
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util import logging_setup
-from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.kube.node_status import node_view
 
 pytestmark = pytest.mark.parametrize("release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
 

@@ -130,7 +130,7 @@ class Notes(Observer):
         self.notes = []
 
     def note(self, text):
-        self.notes.append(text)
+        self.notes.append(str(text))
 
 
 def open_session(server, user="root"):

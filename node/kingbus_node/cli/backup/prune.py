@@ -61,7 +61,7 @@ def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> Non
     expiry = result.binlogs
     message = f"Backups kept: {result.kept}, usable: {result.usable}."
     if not result.usable:
-        message += f" Nothing is pruned until one is usable: see {suggest('backup list')}."
+        message += printable(Message(" Nothing is pruned until one is usable: see ", suggest("backup list"), "."))
     if expiry is not None and expiry.problem is None:
         message += f"\n{printable(_describe_expiry(expiry, verb))}"
         if expiry.advice is not None:

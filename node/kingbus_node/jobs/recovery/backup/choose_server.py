@@ -25,7 +25,6 @@ from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
-from kingbus_node.util.suggestions import Suggestion
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
@@ -92,7 +91,7 @@ def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collec
     if read_identity(session).server_id not in server_ids or not replicates_from(session, cluster):
         raise OperationError("it is not replicating from the cluster", Reason.REPLICATION)
     if command := unfinished_command(session):
-        unfinished = Suggestion(tuple(command.split()))
+        unfinished = command.suggestion
         raise OperationError(Message(unfinished, " has not finished on it"), Reason.UNFINISHED)
     if filtered := cluster.find_filtered(session):
         raise OperationError(Message("it ", filtered.describe("Use another server")), Reason.FILTERED)

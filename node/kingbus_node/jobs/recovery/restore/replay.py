@@ -18,6 +18,7 @@ from kingbus_node.jobs.recovery.restore.plan import RestorePlan
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import has_passed, locate
 from kingbus_node.jobs.recovery.restore.tables.selection import WHOLE_SERVER
+from kingbus_node.util.problems import Text
 
 _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
 _CANNOT_FILTER: Final = f"{WHOLE_SERVER}, if the table filter has stopped it"
@@ -97,8 +98,8 @@ class Replay(Follower):
     def _is_sender_waiting(self) -> bool:
         return is_awaited(self._restore.catalog.bucket)
 
-    def _sender_error(self) -> str:
-        return str(self._restore.last_error)
+    def _sender_error(self) -> Text:
+        return self._restore.last_error
 
     def _advice(self, code: int) -> str | None:
         """Return what to do about the replication error with this number, if that is known."""
