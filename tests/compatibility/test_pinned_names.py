@@ -16,6 +16,7 @@ from unit.admin.fakes import FakeCommands, FakeNode
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
 from kingbus_node.admin.server import AdminServer
+from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.verification import Corruption, Report
 from kingbus_node.archive import format as archive_format
 from kingbus_node.cluster.filtered_replicas import Doubt
@@ -33,6 +34,7 @@ from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import FileInfo
 
 SCHEMAS = Path(__file__).parent / "data" / "openapi-schemas.txt"
+PROBLEM_CODES = SCHEMAS.with_name("problem-codes.txt")
 
 
 def schema_fields(value):
@@ -54,6 +56,10 @@ def test_openapi_schemas_keep_their_names_and_fields():
     assert {name: fields - served[name] for name, fields in pinned.items() if fields - served[name]} == {}
     components = openapi["components"]["schemas"]
     assert all(schema.get("title", name) == name for name, schema in components.items())
+
+
+def test_status_problems_keep_their_codes():
+    assert set(PROBLEM_CODES.read_text().split()) <= {code.value for code in ProblemCode}
 
 
 @pytest.mark.parametrize(
