@@ -59,7 +59,10 @@ class Findings:
 def check_node_file(
     path: Path, warn: Callable[[str], object], environment: Mapping[str, str] | None = None
 ) -> Findings:
-    """Check a node's configuration and its files. Raises ConfigError with all problems."""
+    """Check a node's configuration and its files. Raises ConfigError with all problems.
+
+    `environment` has the variables that override settings. None stands for those of this process.
+    """
     config = load(path, environment, warn=warn)
     findings = check_files(config)
     if (login := path.parent / layout.BACKUP_LOGIN).exists():
@@ -78,7 +81,7 @@ def check_directory(files: ClusterFiles, warn: Callable[[str], object]) -> Findi
     """Check what each host would get, and return the findings for the one that overrides least. Raises ConfigError,
     OperationError and OSError.
     """
-    if not files.hosts:
+    if not files.hosts:  # before ``kingbus setup``, the directory has the files of a single node
         return check_node_file(files.directory / CONFIGURATION, warn)
     files.refuse_conflicts()
     hosts = sorted(files.hosts, key=lambda one: len(files.overrides(one)))
@@ -159,7 +162,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
                 findings.problems.append(
                     f"serve.users_file: user {name!r}: {reserved_user_message(user.query_as.user)}"
                 )
-            if user.hint:
+            if user.hint:  # a warning about its password
                 findings.warnings.append(f"user {name!r}: {user.hint}")
 
 

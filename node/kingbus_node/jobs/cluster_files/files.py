@@ -102,14 +102,14 @@ def write_private(path: Path, content: bytes, mode: int = 0o600) -> None:
 def locked(directory: Path) -> Iterator[None]:
     """Keep other commands from changing a cluster's directory, if it exists. Re-entrant. Raises OperationError."""
     path = directory.resolve()
-    if path in _LOCKED or not path.is_dir():
+    if path in _LOCKED or not path.is_dir():  # this process has the lock already, or there is nothing to lock yet
         yield
         return
     descriptor = os.open(path, os.O_RDONLY)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
+        except BlockingIOError as error:  # another process has the lock
             raise OperationError(
                 f"another kingbus command is using the directory {directory}. Wait until it has finished", Reason.BUSY
             ) from error
@@ -154,7 +154,7 @@ class ClusterFiles:
             self._documents[directory] = layout.nest(shared)
             for host in self.hosts:
                 self._documents[directory / host] = layout.nest(merge.settings.of(host, shared))
-        elif (directory / CONFIGURATION).exists():
+        elif (directory / CONFIGURATION).exists():  # a single node's files, before ``kingbus setup``
             self._documents[directory] = read_configuration(directory)[0]
         self._stored = copy.deepcopy(self._documents)
         self.home = directory
@@ -204,10 +204,10 @@ class ClusterFiles:
         for home, new in documents.items():
             host = "" if home == top else home.name
             path = home / CONFIGURATION
-            if self._merge is not None and host:
+            if self._merge is not None and host:  # a host's copy, which the merge updates unless it must differ
                 if layout.flatten(new) != self._merge.settings.of(host, layout.flatten(documents[top])):
                     texts[path] = self._merge.text(host, new)
-            elif home not in self._stored:
+            elif home not in self._stored:  # a new configuration, from `create`
                 texts[path] = to_yaml(new)
             elif new != self._stored[home]:
                 texts[path] = self._merge.text("", new) if self._merge else edited_yaml(path.read_bytes(), new)
@@ -236,6 +236,7 @@ class ClusterFiles:
     def find_read_token(self) -> Path | None:
         """Return the file with the read-only token, or None if the cluster has none and a command may add one."""
         path = self.config.admin.read_token_file
+        # A missing or empty file counts as no token, unless it is outside the directory, and so is not ours.
         if path is not None and self.owns(path) and not (self.read(path) or b"").strip():
             return None
         return path
@@ -404,7 +405,10 @@ class ClusterFiles:
         self.reread()
 
     def write_without_failover(self) -> None:
-        """Write the changes, except for those that tell the nodes about failover, also on Kubernetes."""
+        """Write the changes, except for those that tell the nodes about failover, also on Kubernetes.
+
+        A job that turns failover on stores the passwords with this, before it has prepared the servers.
+        """
         held = copy.deepcopy(self._documents)
         for home, document in held.items():
             stored = self._stored.get(home, {}).get("source") or {}

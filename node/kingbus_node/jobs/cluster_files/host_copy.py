@@ -44,7 +44,10 @@ def missing_edits(path: Path) -> Message | None:
 
 
 def follow_shared_files(path: Path, note: Callable[[str], object]) -> None:
-    """Bring a node's directory up to date, if it is a host's copy. From then on, log the edits that it lacks."""
+    """Bring a node's directory up to date, if it is a host's copy. From then on, log the edits that it lacks.
+
+    ``kingbus node`` calls this at its start.
+    """
     if (top := _cluster_directory(path)) is None:
         return
     with contextlib.suppress(ConfigError, OSError):  # `_watch` reports what is missing
@@ -71,7 +74,7 @@ def _merge(path: Path, top: Path, note: Callable[[str], object]) -> None:
             with locked(top):
                 files = ClusterFiles(top)
                 files.write()
-        except OperationError as error:
+        except OperationError as error:  # another process has the lock, or two edits conflict
             if error.reason is Reason.BUSY:
                 continue
             note(str(error))

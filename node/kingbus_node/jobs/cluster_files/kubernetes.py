@@ -55,6 +55,7 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
     """Add the manifests to the changes of `files`. An existing BinlogCluster keeps its other fields, and gives the
     name. Raises ConfigError and OSError.
     """
+    # `name` is None without --kubernetes, when the manifests exist. `admin` is given only to set failover up.
     path = files.directory / MANIFESTS / _CLUSTER
     settings = files.config.source
     old = read_document(path) if path.exists() else None
@@ -158,7 +159,7 @@ def _ca_reference(name: str) -> Document:
 def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     """Turn failover on in a BinlogCluster, and add the servers of `settings` that it does not list yet."""
     source = cluster["spec"]["source"]
-    if source.get("semiSync") is False:
+    if source.get("semiSync") is False:  # failover needs semi-sync, which is the default
         del source["semiSync"]
     failover = source.setdefault("failover", {})
     _set_modes(failover, settings)
@@ -171,6 +172,7 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     if (added := _endpoints(server for server in settings.servers if server not in listed)) or added_readers:
         candidates += added
         _set_optional(failover, "readReplicas", _endpoints([*readers, *added_readers]))
+        # Once the manifest has a revision, the API server accepts other servers only with a higher one.
         if "revision" in failover:
             failover["revision"] += 1
     failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
@@ -315,7 +317,7 @@ class _SpecReader:
         """
         user_key = reference.get("usernameKey", "username")
         password_key = reference.get("passwordKey", "password")
-        if "username" in reference:
+        if "username" in reference:  # the spec names the account, and the Secret has only its password
             self.files[user] = reference["username"].encode()
         else:
             user = self._add_writable(user, SecretKey(reference["name"], user_key))
@@ -338,7 +340,7 @@ class _SpecReader:
 
         Each key gets only one file, so that accounts with the same password change together.
         """
-        if place.secret == self._users_secret:
+        if place.secret == self._users_secret:  # each key of that Secret has a file already
             return f"{USERS_DIRECTORY}/{place.key}"
         for other, other_place in self.keys.items():
             if other_place == place:
@@ -368,13 +370,14 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     _set_optional(failover, "readReplicas", _endpoints(settings.failover.read_replicas))
     if settings.semi_sync != source.get("semiSync", True):
         changed["semiSync"] = settings.semi_sync
+    # The command is turning failover on, with an account that manages servers.
     if settings.failover.mode != "off" and source["failover"]["mode"] == "Off" and settings.failover.admin_user_file:
         failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
     keys = _read_optional(files, settings.public_key_file)
     if _new_keys(keys, _trusted_keys(source, read_secret)):
         listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
         changed["publicKeys"] = listed + _new_keys(keys, "\n".join(listed).encode())
-        failover["keepKeys"] = True
+        failover["keepKeys"] = True  # removing a key then needs a higher revision too
     if changed != source:
         failover["revision"] = failover.get("revision", 0) + 1
     return changed
@@ -440,6 +443,7 @@ def _copy_source(source: Document, own: Document, running: ClusterFiles, local: 
 
     def edit(settings: Document) -> None:
         _set_servers(settings, source)  # `prepare` would add a retired server again
+        # Failover has been turned on in the cluster. It needs semi-sync, which is the default.
         if running.config.source.failover.admin_user_file and not settings["failover"].get("admin_user_file"):
             settings["failover"] |= _ADMIN_FILES
             settings.pop("semi_sync", None)

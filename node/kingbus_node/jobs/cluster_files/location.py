@@ -67,6 +67,7 @@ class ClusterDirectory:
         return None if (file := self._configuration()) is None else configured_source(file)
 
     def _configuration(self) -> Path | None:
+        """Return the configuration to read: the `node_file`, or else the directory's, or None if it has none."""
         if self.node_file is not None:
             return self.node_file
         files = self.files()

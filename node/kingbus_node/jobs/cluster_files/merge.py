@@ -126,7 +126,7 @@ class _Items(Generic[_Value]):
             return None
         if all(digest == _ABSENT for digest in digests):  # every host has deleted it
             return holder
-        if _ABSENT in digests:
+        if _ABSENT in digests:  # only some hosts have it, so it stays their own
             return None
         if len(owners) < len(found) and shared not in digests:  # some hosts have yet to get an edit of the shared item
             return None
@@ -200,10 +200,10 @@ class Merge:
         try:
             settings = _settings(read_document(path))
         except ConfigError:
-            if not (settings := _join_sections(path)):
+            if not (settings := _join_sections(path)):  # a repeated section is the only fault that is forgiven
                 raise
             self._unwritten.add(host)
-        if EXTENDS in settings:
+        if EXTENDS in settings:  # the short file of an earlier release, with only the host's own settings
             self._unwritten.add(host)
             name = str(settings[EXTENDS])
             if name != _SHARED_LINK and (path.parent / name).resolve() != (self._directory / self._name).resolve():
@@ -253,6 +253,7 @@ class Merge:
                 if _ABSENT not in known and (name in self._links[host] or name not in named[host]):
                     known.append(_ABSENT)  # it has not left that file out
             is_common = name in common and Path(name).parts[0] not in reserved
+            # If there is no shared file yet, the hosts' commonest copy becomes it.
             files.merge(name, is_common=is_common, by_majority=self._is_first or content is None)
 
     def _add_files_of(self, host: str) -> set[str]:

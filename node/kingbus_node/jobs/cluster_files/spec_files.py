@@ -149,7 +149,7 @@ class SpecFiles(ClusterFiles):
         name = self._name_of(path)
         if name == READ_TOKEN and self.read_token is not None:
             return self.read_token.obstacle
-        if name == TOKEN:
+        if name == TOKEN:  # the admin token
             return (
                 f"the operator keeps it in Secret {self._name}-admin, which other pods may mount, and this command "
                 "cannot tell when those have a new one. See docs/reference/kubernetes.md#passwords"
@@ -209,9 +209,10 @@ class SpecFiles(ClusterFiles):
 
         Until the spec has a new user, its key must have a dot: any other is a user with all tables and privileges.
         """
+        # Whether the spec already has the users of the files, which it gets only after `write`.
         has_spec = self.changed_access() == self.cluster["spec"].get("access", {})
         keys = {path.name: path.read_bytes() for path in (self.directory / USERS_DIRECTORY).iterdir()}
-        if not self._has_own_list:
+        if not self._has_own_list:  # the list only stands for the spec's users, and is no key of the Secret
             keys.pop(USERS, None)
         for file, key in self._renames().items():
             stays_dotted = file.startswith(".") and key.startswith(".")
@@ -222,7 +223,7 @@ class SpecFiles(ClusterFiles):
             values = wanted.setdefault(secret, self._secrets.values(secret))
             if (path := self.directory / name).exists():
                 values[key] = path.read_bytes()
-            elif is_companion(name):
+            elif is_companion(name):  # a file of a password's rotation, which is deleted when that ends
                 values.pop(key, None)
         for secret, values in wanted.items():
             self._secrets.store(secret, values)

@@ -46,10 +46,12 @@ class MountedFiles:
         contents |= _account_passwords(files)
         contents |= _query_passwords(access, secrets)
         self._read_token = None
+        # The read-only token counts only if the job has asked for it, and may change it.
         if files.read_token is not None and not files.read_token.obstacle:
             self._read_token = files.read_token
             contents |= {f"admin/{name}": value for name, value in files.read_token.values.items()}
         self._digests = {name: _digest(content) for name, content in contents.items() if content is not None}
+        # The operator lists the spec's users for the pods, unless the users' Secret has a list of its own.
         self._has_list = bool(access.get("users")) and USERS not in passwords
         self._keys = files.password_keys()
 

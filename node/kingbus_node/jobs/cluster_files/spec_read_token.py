@@ -33,7 +33,7 @@ class SpecReadToken:
         """Why a command cannot change the token; '' if it can."""
         try:
             stored = secrets.values(self._admin_secret)
-            if secrets.belongs_to(read_token_secret(name), cluster):
+            if secrets.belongs_to(read_token_secret(name), cluster):  # the operator's copy, if it has made one
                 self.place = SecretKey(read_token_secret(name), "token")
         except KubectlError as error:  # the user may still have the rights to change other secrets
             self.obstacle = f"it cannot be read: {error}"

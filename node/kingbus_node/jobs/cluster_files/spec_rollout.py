@@ -127,6 +127,7 @@ class SpecRollout:
             observer.note(
                 "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
             )
+        # That field is set when a command turns failover off.
         if "source" in changed and "keepService" in source["failover"]:
             self._check_crd_keeps_service(source)
         if observer.dry_run:
@@ -135,7 +136,7 @@ class SpecRollout:
         files.write()
         if changed:
             files.cluster = self._patch(changed)
-            files.store_secrets()
+            files.store_secrets()  # now that the spec has its new users, their keys get their final names
         self._update_manifests(changed)
         self._await_pods()
         self._reconnect()
@@ -152,6 +153,7 @@ class SpecRollout:
     def _check_users(self) -> None:
         """Refuse users that the API server or the nodes would not accept, before a Secret or a server is changed."""
         access = self.files.changed_access()
+        # This runs before each write, so skip users that are unchanged or have been checked.
         if access not in (self._checked, self.files.cluster["spec"].get("access", {})):
             if self.old_nodes:
                 raise OperationError(f"the pods of {self._name} are of an earlier release. Update them first")
@@ -169,13 +171,14 @@ class SpecRollout:
             arguments = "binlogcluster", self._name, "--type=json", "-p", json.dumps(operations), *options
             return self._kubectl.document("patch", *arguments)
         except OperationError as error:
+            # The spec is unchanged, so the patch has failed for another reason.
             if self._kubectl.get("binlogcluster", self._name)["metadata"]["generation"] == generation:
                 raise
             raise OperationError(f"{self._name} was changed meanwhile. Run this command again", Reason.BUSY) from error
 
     def _update_manifests(self, changed: Document) -> None:
         """Copy the change into the directory's manifests. Without those, tell the user to update their own."""
-        if (local := self._local) is not None:
+        if (local := self._local) is not None:  # None if the directory lacks the manifests of this cluster
             kubernetes.copy_changes(self.files.cluster, self._secrets.known, self.files, local)
             if local.changes:
                 self._observer.step(f"Write {', '.join(map(str, local.changes))}")

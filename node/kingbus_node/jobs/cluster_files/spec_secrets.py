@@ -99,6 +99,7 @@ class Secrets:
         try:
             self.known[name] = self._kubectl.document(*arguments, body=body)
         except OperationError as error:
+            # The Secret is unchanged, so kubectl has failed for another reason.
             if self._kubectl.get("secret", name, "--ignore-not-found") == old:
                 raise
             raise OperationError(f"Secret {name} was changed meanwhile. Run this command again", Reason.BUSY) from error

@@ -21,6 +21,7 @@ _TABLES: Final = {
 def entry_of(user: Document, keys: Collection[str], file_of: Callable[[SecretKey], str]) -> Document:
     """Return a user's item of the list. `keys` are those of the users Secret; the operator chooses the same one."""
     name = user["name"]
+    # A user with a table filter has a key with a leading dot, because a plain key is a user with all tables.
     own = (f".{name}", name) if "tables" in user else (name, f".{name}")
     # The last is where `users add` keeps a password until the spec has its user.
     entry = {"user": name, "password_file": next((key for key in own if key in keys), f".{name}.password")}

@@ -27,6 +27,7 @@ def edited_yaml(old: bytes, value: object) -> bytes:
     editor.preserve_quotes = True
     editor.width = 1000
     editor.explicit_start = re.search(r"^---$", text, re.MULTILINE) is not None
+    # Keep the indentation of a file that is a list, such as that of the users.
     if isinstance(value, list) and (item := re.search(r"^( *)- +(?=\S)", text, re.MULTILINE)):
         editor.indent(sequence=len(item[0]), offset=len(item[1]))
     with contextlib.suppress(YAMLError, YamlError, LookupError, TypeError), io.StringIO() as output:
@@ -35,7 +36,7 @@ def edited_yaml(old: bytes, value: object) -> bytes:
         # The library follows YAML 1.2, and an anchor can carry a change to another key.
         if parse_yaml(new).value == value:
             return (new.replace("\n", "\r\n") if b"\r\n" in old else new).encode()
-    return to_yaml(value)
+    return to_yaml(value)  # the old text is invalid, or could not be edited into `value`
 
 
 def _updated(tree: Any, old: object, new: object) -> object:  # noqa: ANN401  # the library's nodes have no types

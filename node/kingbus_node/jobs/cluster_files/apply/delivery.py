@@ -65,6 +65,7 @@ class Delivery:
         self._refuse_foreign_keys()
         self.found = self.machine.inspect(sorted({*self._contents, *self.record.digests}))
         found = dict(self.found.files)
+        # The configuration is compared by its settings, and the host has sent the digest of its text.
         if self.found.configuration is not None and CONFIGURATION in found:
             modified = found[CONFIGURATION].modified
             found[CONFIGURATION] = InstalledFile(digest(CONFIGURATION, self.found.configuration), modified)
@@ -102,6 +103,7 @@ class Delivery:
         for path in (*authorities, *top.glob(f"*/{layout.PEER}/*.key")):
             key = path.read_bytes().strip()
             names = [name for name, content in self._contents.items() if key and key in content]
+            # A host's own key is allowed, even if other hosts have the same one.
             if names and (path in authorities or key not in own):
                 raise OperationError(
                     f"{self._host} would get the private key {path}, as {names[0]}. Give that host a key of its own, "

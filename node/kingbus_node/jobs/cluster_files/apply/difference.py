@@ -71,7 +71,7 @@ def compare(
     for name in sorted({*wanted, *known}):
         here = wanted.get(name)
         there = found.get(name)
-        if here is None and there is None:
+        if here is None and there is None:  # it was installed once, and is now gone on both sides
             continue
         if here is None:
             difference.remove.append(name)

@@ -33,13 +33,17 @@ def record_edits(files: ClusterFiles, deliveries: Mapping[str, Delivery]) -> Non
     for host, delivery in deliveries.items():
         wanted = seed(files.config_of(host)).configured
         edited = {key for key, value in wanted.items() if all(old[key] != value for old in installed)}
+        # The endpoints and the start are left out: they change only with a switch of the source.
         delivery.record.unstored = sorted({*delivery.record.unstored, *edited} - _NEED_A_SWITCH)
 
 
 def store_edits(
     files: ClusterFiles, deliveries: Mapping[str, Delivery], running: Sequence[DirectoryNode], observer: Observer
 ) -> None:
-    """Store the settings of `record_edits` in the cluster, if it has a leader. Raises AdminError."""
+    """Store the settings of `record_edits` in the cluster, if it has a leader. Raises AdminError.
+
+    Without a leader they stay in the records, and a later run stores them.
+    """
     changes = {
         key: seed(files.config_of(host)).configured[key]
         for host, delivery in deliveries.items()
@@ -67,7 +71,7 @@ def report(files: ClusterFiles, running: Sequence[DirectoryNode], observer: Obse
 def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
     """Return the leader, or else a node that knows it. A follower may not have the latest change yet."""
     for node in running:
-        with contextlib.suppress(AdminError):
+        with contextlib.suppress(AdminError):  # that node does not respond, so ask the next
             if leader := node.ask_status().leader:
                 return next((one for one in running if one.name == leader), node)
     return None

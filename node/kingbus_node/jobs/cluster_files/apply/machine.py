@@ -133,7 +133,7 @@ done"""
         try:
             for name, content in files.items():
                 write_private(scratch / name, content)
-            if sources := [str(path.absolute()) for path in scratch.glob("*")]:
+            if sources := [str(path.absolute()) for path in scratch.glob("*")]:  # none if files are only removed
                 if self._is_local:
                     self._execute(["sudo", "cp", "-r", *sources, str(_STAGE)], _TIMEOUT)
                 else:
@@ -146,7 +146,7 @@ done"""
             if error.is_lost:
                 raise
             advice = "Correct the files"
-            if error.status == _NOT_FOUND:
+            if error.status == _NOT_FOUND:  # `_CHECK` has not found the program
                 advice = "Install Kingbus in /opt/kingbus there, where the user kingbus must be able to run it"
             raise MachineError(
                 Message(error, "\nNo file was replaced on any host"), error.status, advice=advice
@@ -163,14 +163,14 @@ done"""
         # A certificate and its key must not be left from different deliveries. So the script outlasts a Ctrl-C, and
         # does its slow steps before the first move.
         lines = ["trap '' HUP INT TERM"]
-        if kept:
+        if kept:  # the files that were, or may have been, edited on the host
             lines += [f"mkdir -p -m 700 {REPLACED}", f"cp --backup=numbered {' '.join(map(_path, kept))} {REPLACED}"]
         parents = {str(Path(name).parent) for name in names}
         lines += [f"mkdir -p {INSTALLED} {_paths(INSTALLED, parents)}", _PERMISSIONS.format(INSTALLED)]
         lines += [f"sync {_STAGE} {_paths(_STAGE, names)}"]
         for name in sorted(names, key=lambda name: (name == CONFIGURATION, Path(name).name == USERS, name)):
             lines += [f"mv -f {_paths(_STAGE, [name])} {_path(name)}"]
-        if BACKUP_TIMER in removed:
+        if BACKUP_TIMER in removed:  # scheduled backups have been turned off
             lines += [f"systemctl disable --now {BACKUP_TIMER}"]
         lines += [f"rm -f {' '.join(map(_path, removed))}", f"rm -rf {_STAGE}"]
         lines += [f"sync {INSTALLED} {_paths(INSTALLED, parents)}"]  # the caller may now revoke an old password
@@ -187,6 +187,7 @@ done"""
         self._start("restart")
 
     def _start(self, verb: str) -> None:
+        """Start the node with this verb of systemctl. A failure gets advice on how to go on."""
         try:
             self._run(f"systemctl daemon-reload\nsystemctl {verb} kingbus", _START_TIMEOUT)
         except MachineError as error:

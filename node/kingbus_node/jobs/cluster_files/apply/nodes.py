@@ -83,6 +83,7 @@ class DirectoryNode:
                 self.urls = list(dict.fromkeys((url, *self.urls)))
                 self._note(status.config)
                 return status
+        # A node has no URL if its admin API listens on loopback, on another machine.
         raise failures[0] if failures else AdminError("its admin API listens only on loopback")
 
     def probe(self) -> None:
@@ -201,8 +202,10 @@ def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released
 def check_source_stays_listed(nodes: Sequence[DirectoryNode]) -> None:
     """Raise OperationError if the files keep failover on, but leave out the current source, as after a typing error."""
     leader = _leader_status(nodes)
+    # A leader of an old release reports no `config`, and without executed GTIDs the cluster has stored nothing yet.
     if leader is None or leader.failover == "off" or leader.config is None or not leader.gtid.executed:
         return
+    # The cluster was bootstrapped from an archive, and has no source yet.
     if leader.archive is not None and leader.archive.awaits_source:
         return
     source = leader.source.endpoint or ""
@@ -213,6 +216,7 @@ def check_source_stays_listed(nodes: Sequence[DirectoryNode]) -> None:
 
 
 def _leader_status(nodes: Sequence[DirectoryNode]) -> Status | None:
+    """Return the leader's own status, or None if there is no leader or it has not responded."""
     return next((node.status for node in nodes if node.status and node.status.leader == node.name), None)
 
 

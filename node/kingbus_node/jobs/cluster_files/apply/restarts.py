@@ -42,7 +42,7 @@ def restart_rank(status: Status | None, name: str) -> tuple[bool, bool]:
     """Return a node's place in the order of restarts. One that is out of contact comes first: the quorum does not miss
     it, and needs it back before another can go. The leader comes last.
     """
-    if status is None:
+    if status is None:  # no node responds, so all rank alike
         return True, False
     is_in_contact = name not in node_obstacles(status, 0)
     return is_in_contact, name == status.leader
@@ -82,7 +82,7 @@ class RollingRestart:
                 f"{', '.join(sorted(down))} is down",
                 advice=Message(_AGAIN, " once it is back"),
             )
-        is_unknown = self._status is None and len(self._nodes) > 1
+        is_unknown = self._status is None and len(self._nodes) > 1  # no node responds, so this one may be needed
         if (is_needed or is_unknown) and (obstacle := self._wait(lambda: self._quorum_obstacle(node.name), _TIMEOUT)):
             raise OperationError(
                 f"{node.label} must restart {reason}, but {obstacle}",
@@ -144,7 +144,7 @@ class RollingRestart:
             node.status = node.ask_status()
         except AdminError as error:
             return str(error)
-        if not is_member:
+        if not is_member:  # it is no voter and is not joining, so the quorum does not wait for it
             return ""
         return leader_obstacle(self._status) or self._lagging().get(node.name, "")
 

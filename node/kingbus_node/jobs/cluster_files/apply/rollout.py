@@ -119,7 +119,7 @@ class Rollout:
                     Message.join("\n", [*problems, "Nothing was changed. Repeat the command when all are up"])
                 )
             ineffective.record_edits(rollout.files, dict(rollout._deliveries()))
-            if not rollout._options.edited:
+            if not rollout._options.edited:  # a routine command, which delivers earlier edits along with its own
                 rollout._check_pending_edits()
             yield rollout
 
@@ -137,7 +137,10 @@ class Rollout:
         return [node.serve_address for node in self.nodes if node.status is not None]
 
     def _find_nodes(self, client: AdminClient) -> None:
-        """Find the nodes that get the files: those of the named hosts, or else all members."""
+        """Find the nodes that get the files: those of the named hosts, or else all members.
+
+        A directory has no hosts before ``kingbus setup``, when a node can run with the files where they are.
+        """
         files = self.files
         named_hosts = self._options.hosts
         self._check_directory()
@@ -151,6 +154,7 @@ class Rollout:
         else:
             check_members(files, self._everyone, members)
             for node in self._everyone:
+                # `members` is empty if no node tells them, as in a new cluster.
                 if members and node.name not in members:
                     self._observer.note(f"{node.host} is left out, because it is not a member of the cluster.")
                 else:
@@ -220,7 +224,7 @@ class Rollout:
         return [(host, delivery) for host, delivery in self._deliveries() if delivery.difference]
 
     def _is_running(self, node: DirectoryNode) -> bool:
-        if node.delivery is None:
+        if node.delivery is None:  # it runs from the cluster's directory, so systemd was not asked
             return node.status is not None
         return node.host not in self.unreached and node.delivery.is_running
 
@@ -237,6 +241,7 @@ class Rollout:
         for (host, delivery), problem in zip(deliveries.items(), problems, strict=True):
             if problem:
                 self.unreached[host] = problem
+            # A host without a configuration is a new machine.
             elif delivery.found.configuration is None and not self._options.start:
                 self.unreached[host] = Message(f"{host} has no node. Install it with ", suggest("config apply --start"))
             elif changed := delivery.difference.changed_there:
@@ -264,6 +269,7 @@ class Rollout:
         self._commit(changed)
         reasons = self._reload(has_changed=bool(changed))
         self._start()
+        # A node without a delivery runs from the cluster's directory, and only the user can restart it.
         restartable = {node.name for node in self.nodes if node.delivery is not None}
         left = [f"Restart {name} {reason}." for name, reason in reasons.items() if name not in restartable]
         if restarts := {name: reason for name, reason in reasons.items() if name in restartable}:
@@ -321,7 +327,7 @@ class Rollout:
     def _preview(self, changed: Sequence[tuple[str, Delivery]]) -> None:
         """Show the deliveries and restarts that a dry run leaves out."""
         files = self.files
-        if not files.hosts and not files.changes:
+        if not files.hosts and not files.changes:  # the check reads the disk, where a dry run writes no changes
             self._check_here()
         for host, delivery in changed:
             self._observer.step(_summary(host, delivery))
@@ -361,6 +367,7 @@ class Rollout:
             except MachineError as error:
                 self.unreached[host] = Message(error)
                 continue
+            # These were, or may have been, edited on the host.
             if kept := [*delivery.difference.changed_there, *delivery.difference.unknown]:
                 self._observer.note(f"{host} keeps its previous {', '.join(kept)} in {REPLACED}.")
 
@@ -396,7 +403,8 @@ class Rollout:
                         Message(f"{node.label} still needs a restart {reason}: run ", suggest("config apply"), ".")
                     )
             elif node.delivery is not None:
-                node.delivery.note_started()
+                node.delivery.note_started()  # it has everything in effect, so no restart is due any more
+        # An old node must notice its new files by itself. `has_changed`: this run has delivered some.
         if any(node.is_old and (has_changed or node.delivery is None) for node in self.nodes):
             self._observer.check_interrupt(_OLD_NODE_DELAY)
         return reasons
@@ -408,6 +416,7 @@ class Rollout:
             try:
                 node.reload()
             except AdminError as error:
+                # A refused token is tried again, because the token may be among the files that have just changed.
                 if isinstance(error, RefusedError) and error.status != HTTPStatus.UNAUTHORIZED:
                     raise
                 problem = Message(error)

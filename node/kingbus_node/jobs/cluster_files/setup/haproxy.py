@@ -222,6 +222,7 @@ def write_configuration(files: ClusterFiles) -> str | None:
     Return a note if that changed the file, or if an address cannot be written in it.
     """
     source = files.config.source
+    # A directory has no hosts before ``kingbus setup``, or if it is for Kubernetes.
     if not files.hosts or source.failover.mode == "off":
         return None
     admins = {host: files.config_of(host).admin for host in files.hosts}

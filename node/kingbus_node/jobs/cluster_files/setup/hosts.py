@@ -121,7 +121,7 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
                 f"{found[address]} and {host} are the same machine ({address}): expected one for each node"
             )
         found[address] = host
-        if _can_bind(address):
+        if _can_bind(address):  # the host is this machine
             local.append(host)
             for number in (port, RAFT_PORT, ADMIN_PORT):
                 if not _can_bind(_listen_host(host), number):
@@ -150,7 +150,7 @@ def _can_bind(address: str, port: int = 0) -> bool:
         try:
             sock.bind((address, port))
         except OSError as error:
-            return error.errno == errno.EACCES
+            return error.errno == errno.EACCES  # a privileged port, which only this user may not bind
     return True
 
 
@@ -206,6 +206,7 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
             home.mkdir(mode=0o700)
             certificates.create_certificates(directory / CERTIFICATES, [host])
             (directory / CERTIFICATES / host).rename(home / PEER)
+            # A new cluster has no host whose file could be the model.
             text = edited_yaml(shared.model, document) if shared.model else to_yaml(document)
             for file, content in {**shared.files, CONFIGURATION: text}.items():
                 write_private(home / file, content)
@@ -217,7 +218,7 @@ def _node_name(host: str) -> str:
     """Return a host name without its domain, or an IP address with dashes in place of its colons."""
     try:
         return str(ipaddress.ip_address(host)).replace(":", "-").strip("-")
-    except ValueError:
+    except ValueError:  # it is no IP address
         return host.partition(".")[0]
 
 

@@ -74,7 +74,7 @@ def _url(files: ClusterFiles, host: str) -> str:
 def _ending(files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], shared: SharedSettings) -> str:
     """Return the commands that follow the start of the nodes: form the cluster or join it, wait, and show status."""
     text = ""
-    if known:
+    if known:  # the cluster has hosts already, and these are added or reinstalled
         joining = [host for host in hosts if host not in known]
     else:
         joining = list(hosts[1:])  # the first host of a new cluster is its first member
@@ -101,6 +101,7 @@ class Scripts:
             "hosts": shlex.join(hosts),
             "directory": shlex.quote(str(files.directory.absolute())),
             "environment": shlex.quote(str(self.environment)),
+            # The hosts are either all new or all known.
             "options": _OVERWRITE if hosts[0] in known else "",
             "started": shlex.join(_url(files, host) for host in hosts),
         }
