@@ -72,6 +72,7 @@ class JobContext:
     @cached_property
     def _cluster_id(self) -> str:
         """The id that a node reports, or else the one that the operator gave this pod; '' if neither is known."""
+        # A node that does not answer is no error, because a job may need only the archive.
         if self.knows_cluster:
             with suppress(AdminError):
                 return self.client.status(local=True).cluster_id

@@ -34,6 +34,7 @@ def apply_files(context: JobContext, request: RolloutOptions) -> ApplyResult:
         left = rollout.apply()
     nodes = []
     for node in rollout.nodes:
+        # A node has no delivery if it runs from the cluster's directory, so nothing is sent to it.
         difference = FileDifference() if node.delivery is None else node.delivery.difference
         nodes.append(NodeUpdate(node.name, node.host or None, difference.send, difference.remove))
     return ApplyResult(nodes, left, context.dry_run)

@@ -72,6 +72,7 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
             return replace(result, state="undone")
         if primary is not None and is_source and failover is _Failover.ON_WITHOUT_DRAINS:
             result = _switch_over(context.client, primary, result)
+        # After a failed request, a leader may still notice the drain and switch over. Otherwise none will.
         direct.drain(request.wait if request.failure else 0)
     except (ServerError, OperationError) as error:
         # The leader cannot reach it either, so this is not a wrong address or this machine's firewall.
@@ -93,6 +94,7 @@ def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> str:
 
 def _switch_over(client: AdminClient, primary: Primary, result: DirectDrainResult) -> DirectDrainResult:
     """Ask a leader that knows no drains for a switchover, and add the outcome to `result`."""
+    # If no candidate can be promoted, the source is only fenced.
     if (target := next((one.server for one in primary.candidates if one.able), None)) is None:
         return result
     try:

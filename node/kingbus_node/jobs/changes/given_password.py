@@ -17,6 +17,7 @@ def read_given_password(file: Path) -> bytes:
         password = text_files.read_password(file)
         text = password.decode()
     except (OSError, ValueError) as error:
+        # An OSError says why the file cannot be read. A ValueError comes from decoding it.
         why = getattr(error, "strerror", "not text in UTF-8")
         raise OperationError(f"{file}: expected a text file with the password: {why}") from None
     if problem := _why_unusable(password, text):

@@ -20,6 +20,7 @@ from kingbus_node.util.addresses import Address
 class InstallPluginRequest:
     server: Address
     plugin: Literal["semi-sync", "clone"]
+    # ``--accept-hang-risk``: install it even if the server could hang when a client connects meanwhile.
     accepts_risk: bool = False
 
 
@@ -28,6 +29,7 @@ def install_server_plugin(context: JobContext, request: InstallPluginRequest) ->
     with first_login():
         session = DbaSession(context.login, request.server, context.observer, job=Job.PREPARE)
     with contextlib.closing(session):
+        # An interrupted installation may have set persisted settings aside.
         restore_settings(session)
         if request.plugin == "clone":
             return _install_clone(session, accepts_risk=request.accepts_risk)

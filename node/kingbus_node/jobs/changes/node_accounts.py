@@ -31,6 +31,7 @@ def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
 
     The restore is valid also without the passwords, so if they cannot be read, that is only noted.
     """
+    # Without a configuration that says how the nodes log in, their accounts are not known.
     if (settings := context.cluster.source_settings()) is None:
         return
     try:

@@ -92,6 +92,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     _check_host_list(request, known, is_adding=is_adding)
     notes = []
     local = []
+    # The directory already has hosts, so its source has been checked. This run adds hosts, or renews the scripts.
     if known:
         files = ClusterFiles(directory)
         files.refuse_conflicts()
@@ -185,6 +186,7 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
             raise SetupError(Message(error), advice=f"Run on the source: {grant}") from error
     source = {"endpoints": [str(endpoint)], "user": user, "password_file": SOURCE_PASSWORD, "server_id": reading}
     written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account()}
+    # MariaDB and MySQL 5.7 have no such key.
     if key:
         source["public_key_file"] = PUBLIC_KEYS
         written[PUBLIC_KEYS] = key.encode()

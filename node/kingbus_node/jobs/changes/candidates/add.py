@@ -216,8 +216,10 @@ class _Addition:
         """Give the nodes the files that list the server, and wait until the leader accepts it."""
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
         awaits_user = self._deployment.apply()
+        # Go on if the leader already lists the server, even if some node has yet to be restarted.
         if self._find_listed(self._await_leader()) is None and awaits_user:
             return AddCandidateResult([_AGAIN])
+        # Only a server that came with its data may need this. A fill has already pointed any other at the cluster.
         rejoin = self._rejoin() if may_need_rejoin else None
         if rejoin is not None and rejoin.refusal is not None:
             return AddCandidateResult([], rejoin=rejoin)
@@ -231,6 +233,7 @@ class _Addition:
         return replace(result, rejoin=rejoin)
 
     def _check_reads_only(self) -> None:
+        """Refuse ``--reads-only`` in a cluster without failover."""
         if self._files.config.source.failover.mode == "off":
             raise OperationError(
                 "Kingbus routes reads only with failover turned on, which needs a candidate. Add the first server "
@@ -256,6 +259,7 @@ class _Addition:
     def _inspect(self) -> _Contents:
         """Find out what the server holds, and refuse one that cannot become a candidate. This changes nothing."""
         cluster = read_cluster(self._client)
+        # Such a cluster was bootstrapped from an archive, and no administrator has named its source since.
         if cluster.state.metadata.awaits_source:
             summary = Message("the cluster has no source yet. ", self._client.archive().choices)
             raise OperationError(summary, Reason.BUSY)
@@ -285,6 +289,7 @@ class _Addition:
             return _Contents.PHYSICAL_COPY  # the user has given the position of a restored backup
         if not channels and replaces_data:
             return _Contents.UNWANTED
+        # A server that has replicated through a table filter may lack data, so it must not become the source.
         if filtered := cluster.find_filtered(session):
             raise OperationError(Message(f"{self._server} ", filtered.describe("Empty it first")), Reason.FILTERED)
         if channels:
@@ -321,6 +326,7 @@ class _Addition:
                 Reason.NOT_EMPTY,
                 advice=Message(f"Check its address{hint}. To delete that data, run ", replace_command(self._server)),
             )
+        # Without GTIDs there is nothing to compare yet, and a replica of the cluster has already joined it.
         if cluster.by_position or replicates_from(session, cluster):
             return
         if not cluster.errant_gtids(session, read_position(session)):  # with errant ones, `_rejoin` leaves it alone
@@ -400,6 +406,7 @@ class _Addition:
         """Raise OperationError if these options could not fill the server. The check runs where the fill will."""
         account = self._find_account()
         cluster = read_cluster(self._client, fill.nodes)
+        # On Kubernetes, a pod does the check.
         if self._context.delegate(CandidateFill(fill, account, self._logins, only_checks=True)):
             return
         with self._session(Job.FILL, Observer(dry_run=True)) as session:
@@ -414,6 +421,7 @@ class _Addition:
             return
         with self._session(Job.FILL, observer) as session:
             report = NewReplica(self._context, session, cluster, fill).add(account)
+        # There is no report if the server already was a replica.
         if report is not None and not observer.dry_run:
             for line in report.lines():
                 observer.note(line)
@@ -494,6 +502,7 @@ def _is_unlisted(prepared: PrepareResult) -> bool:
 
 def _stopped(result: PrepareResult) -> AddCandidateResult:
     """Return the result of a run that ends early, with the work that the DBA must do before the next one."""
+    # Failover lacks GTIDs or the semi-sync plugin. The source may need work for that, so its lines are shown too.
     if result.awaits:
         return AddCandidateResult(list(result.work_left()))
     # The source's own lines would shut its applications out, as long as no cluster manages it.

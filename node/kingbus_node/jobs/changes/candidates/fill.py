@@ -48,6 +48,7 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
     account = request.account
     login = _verifying_login(request)
     primary = context.client.primary()
+    # The source is not open if it is fenced, read-only or unreachable.
     if not primary.open or primary.promotion is not None:
         raise OperationError(f"the source {primary.server} takes no writes, so it is not copied now", Reason.BUSY)
     cluster = read_cluster(context.client, [] if request.service is None else [request.service])
@@ -76,6 +77,7 @@ def _verifying_login(request: FillRequest) -> Login:
             Reason.SETTINGS,
         )
     # A pinned key is not enough: a server can accept a login without proving that it has the key.
+    # `for_listed_servers` has turned this setting on if TLS verifies the server's name.
     if not settings.get_public_key:
         raise OperationError(
             f"the identity of {request.server} cannot be verified. Give the servers certificates from a CA, and set "
@@ -90,6 +92,7 @@ def _refuse_data(session: DbaSession) -> None:
     """Raise OperationError unless the server is empty, or has only what an interrupted fill has put there."""
     name = session.address
     command = unfinished_command(session)
+    # An interrupted fill is continued, unless it was attaching data that the server already had.
     if command is Command.ADD and not is_being_attached(session):
         return
     if command is not None:

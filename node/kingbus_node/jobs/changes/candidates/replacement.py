@@ -87,6 +87,7 @@ class Replacement:
             self._session.observer.note(f"  {line}")
         discarded = DiscardedData(context, self._session, self._cluster, options)
         discarded.announce()
+        # A former member of this cluster may have data of its own that was written outside the binlog.
         if has_cluster_history(self._session, self._cluster):
             discarded.refuse_if_unlogged()
         if not context.confirm(f"Delete all data on {self._name}?"):

@@ -65,6 +65,8 @@ class _Retirement:
         server = self._server
         settings = self._settings
         self._refuse_without_failover()
+        # `polled` is None if the leader does not watch the server, and its `door` is None if the leader cannot reach
+        # it.
         polled = _check_role(self._client, server)
         is_listed = server in settings.servers or polled is not None
         leader_reaches_it = polled is not None and polled.door is not None
@@ -87,6 +89,7 @@ class _Retirement:
             cluster = read_running_cluster(self._client)
             self._refuse_if_promoted(cluster)
             is_replica = self._release(session, cluster)
+            # Say nothing of an alias of the source, or of an unlisted server that could not be reached.
             if session is not None or (is_listed and not is_alias):
                 for note in retired_server.describe_leftovers(server, session, users, self._files.directory):
                     self._observer.note(note)
@@ -185,6 +188,7 @@ def _log_in(server: Address, login: Login, observer: Observer, *, must_answer: b
         with first_login():
             return DbaSession(login, server, observer, job=Job.PREPARE)
     except OperationError as error:
+        # `must_answer` is set if the leader reaches the server. It is running then, so it must be closed to writes.
         if must_answer or error.reason is not Reason.LOGIN:
             raise
         observer.note(Message(f"{server} is left as it is: ", error.__cause__, "."))

@@ -73,6 +73,7 @@ def release_replica(session: DbaSession) -> None:
     """Let a replica admit its readers after a restart, when no leader will unfence it. It stays read-only."""
     observer = session.observer
     name = session.address
+    # MariaDB is fenced by an init_connect in my.cnf, which only the DBA can edit.
     if not session.dialect.has_offline_mode:
         observer.note(
             f"To admit readers after a restart, {name} needs init_connect in my.cnf without the SIGNAL. Keep "
@@ -91,6 +92,7 @@ def describe_leftovers(
     """Yield what a retired server keeps, and how to remove it. The accounts of the nodes' `users` are not dropped: they
     may be older than the cluster, and a logged change of one would then stop a replica.
     """
+    # Without a session, the server could not be reached, so the hosts of its accounts are not known.
     if session is None:
         names = [quote(user) for user in users]
     else:

@@ -55,6 +55,7 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
             run_set_up(session, change)
             note_option_lines(session, lines)
         with naming(cluster.source):
+            # Skip the source if it was the named server, or if another server has taken its address.
             if request.server != cluster.source and read_identity(source).name == cluster.source_identity.name:
                 set_up_parallel_apply(source)
     return TuneResult(change.values)

@@ -73,10 +73,12 @@ class _TurningOff:
         settings = self._files.config.source
         source = self._source
         failover = settings.failover
+        # After an edit of the files, the running nodes may still have failover on.
         is_on = failover.mode != "off" or self._cluster.has_failover
         self._check_cluster()
         with naming(source):
             session = self._log_in_to_source()
+            # Candidates or an admin account in the files are left over from an interrupted run or an edit.
             if not (is_on or failover.candidates or failover.admin_user_file or self._has_leftovers(session)):
                 return TurnOffResult(source, was_on=False)
         others = [server for server in settings.servers if server != source]
@@ -152,11 +154,13 @@ class _TurningOff:
             try:
                 with naming(server):
                     session = self._log_in(server)
+                    # Until a channel has connected, it does not show whether the server is a replica of the cluster.
                     if any(not (one.source.uuid or one.source.server_id) for one in read_channels(session)):
                         away[server] = "it has not connected to its source yet"
                     elif read_identity(session).name != self._cluster.source_identity.name:
                         sessions[server] = session
             except OperationError as error:
+                # Only a server that is down, or that refuses the DBA's login, is left for a later run.
                 if error.reason is not Reason.LOGIN:
                     raise
                 away[server] = Message(error.__cause__)
@@ -181,6 +185,7 @@ class _TurningOff:
         self._observer.step("Let the nodes stop managing the servers")
         self._files.change_source(edit)
         self._deployment.apply()
+        # A dry run has not changed the nodes, so it goes on as if they had the new mode.
         if self._observer.dry_run:
             return True
         self._check_cluster()
@@ -229,6 +234,7 @@ class _TurningOff:
             self._observer.note(f"{name} is no replica, or has errant transactions. It keeps any fence.")
             return
         self._restore_settings(session)
+        # On MySQL, the fence is persisted and can be removed here. On MariaDB, it is in my.cnf.
         if session.dialect.has_set_persist:
             if read_access(session).is_fenced and read_access(session).is_read_only:  # it has restarted meanwhile
                 session.run("SET GLOBAL offline_mode = OFF")
@@ -247,6 +253,7 @@ class _TurningOff:
             session.run(*failover_off.read_statements(script), *last)
             session.perform(script.unlink, lambda: None)  # so that `prepare` saves the settings again
             return
+        # There are none if the server does not have the endless semi-sync timeout that the nodes set.
         if statements := failover_off.default_statements(session):
             self._observer.step(f"Turn semi-sync off on {session.address}, whose earlier settings are not known")
         session.run(*statements, *last)

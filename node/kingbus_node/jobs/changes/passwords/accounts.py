@@ -74,10 +74,12 @@ class AccountChange:
                     ),
                 )
             is_logged = self._is_logged()
+            # MariaDB with strict_password_validation refuses a hash, and must be given the password outside its binlog.
             if insists_on_text(source.variables):
                 AccountLog(source).check_may_take_text()
         for server in self.servers:
             with naming(server.address):
+                # A server that the binlog does not reach is changed directly, with sql_log_bin = 0.
                 is_direct = not is_logged or (server is not source and not self._replicates(server))
                 if is_direct or server is source:
                     check_may_alter(server.session, self._accounts(server))
@@ -204,8 +206,10 @@ class AccountChange:
         """Prove each valid password. That also fills the cache of caching_sha2_password, which every change empties,
         and which nodes cannot fill over TLS if they know the server only by its public key.
         """
+        # Only an account that applies to this machine, and needs no client certificate, can be tried from here.
         accounts = [one for one in read_credentials(server.session, self.user) if one.admits_here]
         for password in (self.old, self.new):
+            # Skip a password that is not valid at this step, such as the old one after its discard.
             if not accounts or not all(account.method_for(password) for account in accounts):
                 continue
             try:
@@ -260,6 +264,7 @@ class AccountChange:
     @staticmethod
     def _replicates(server: ServerPlan) -> bool:
         """Return whether the source's changes soon arrive. A delayed replica gets them too late."""
+        # A member of a group gets the changes through Group Replication or Galera.
         return server.group is not None or any(
             channel.receiving
             and channel.applying

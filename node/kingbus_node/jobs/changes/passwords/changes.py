@@ -51,6 +51,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
     with _changing(context, request) as (rotation, nodes):
         files = nodes.files
         secrets = find_secrets(files)
+        # If the cluster has no read-only token yet, a request to rotate it creates the first one.
         if _READ_TOKEN_NAMES.intersection(request.names) and files.find_read_token() is None:
             return [_add_read_token(context, request, nodes)]
         wanted = _secrets_to_rotate(secrets, request.names, context.observer)
@@ -144,6 +145,7 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
 
 
 def _read_given(file: Path, wanted: Sequence[Secret]) -> bytes:
+    """Return the password in ``--password-file``. Refuse if the name on the command line selects several secrets."""
     if len(wanted) > 1:
         names = " or ".join(str(secret.owners[0]) for secret in wanted)
         raise OperationError(

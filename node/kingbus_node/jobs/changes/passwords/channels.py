@@ -62,6 +62,7 @@ class ClusterChannels:
             with naming(session.address):
                 self._change(channel, password)
                 is_connected = partial(self._is_connected, channel.name)
+                # Wait only for a channel that was connected before the change.
                 if channel.connected and not session.wait_for_changes(is_connected, _RECONNECT_TIMEOUT):
                     raise OperationError(
                         f"{session.address} has not connected to the cluster again. Both passwords are valid. See its "
@@ -96,6 +97,7 @@ class ClusterChannels:
         try:  # as one batch, which the server finishes even if this process is killed
             session.run(*stop, change, *start, timeout=_STOP_TIMEOUT)
         except (QueryError, Refused):
+            # The server has refused a statement of the batch, perhaps after it had stopped the threads.
             session.run(*start)
             raise
 

@@ -32,6 +32,7 @@ def add_read_token(nodes: RunningNodes, observer: Observer, given: bytes | None)
         files.change_configuration(lambda document: document.setdefault("admin", {}).update(read_token_file=READ_TOKEN))
     for companion in companions(path):  # a token that was withdrawn during its rotation must not become valid again
         files.delete(companion)
+    # `given` is the content of ``--password-file``. Without that option, the token is random.
     files.set(path, given or secrets.token_urlsafe(24).encode())
     nodes.apply()
     if not observer.dry_run:

@@ -66,6 +66,7 @@ class RunningNodes:
         source = self._client().source()
         settings = self.files.config.source
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
+        # If the status names no current source, assume the first endpoint.
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
         listed = stored if settings.failover.mode == "off" else settings.servers
         return list(dict.fromkeys((current, *listed)))
@@ -119,6 +120,7 @@ class RunningNodes:
         """Return a client of a node that is in contact with the cluster, with the token that is current now."""
         for client in self._deployment.clients().values():
             with contextlib.suppress(AdminError):
+                # A node that does not answer, knows no leader, or may be out of date is passed over.
                 if client.status(local=True).leader and not client.stale:
                     return client
         raise OperationError("no node is in contact with a leader. Run the same command again when one is")

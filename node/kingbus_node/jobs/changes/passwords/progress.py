@@ -65,10 +65,12 @@ class RotationProgress:
 
     def find(self, secret: Secret) -> SecretChange | None:
         """Return the secret's unfinished change, if it has one."""
+        # A secret that cannot be changed, for example because its file is missing, has nothing to resume.
         phase = None if secret.obstacle else self._phases.get(str(secret.owners[0]))
         if phase is None:
             return None
         old, new = (self._read(secret, file) for file in companions(secret.files[0]))
+        # In these phases, the secret in the clients' file stays valid, and the other one is to be discarded.
         if phase is ChangePhase.DISCARDING or (phase is ChangePhase.WAITING and old is not None):
             current = self.current(secret)  # a person may have put the old one back
             unwanted = new if current == old else old

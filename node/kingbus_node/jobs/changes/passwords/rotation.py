@@ -256,6 +256,7 @@ class Rotation:
         """
         users = change.secret.names(OwnerKind.USER)
         policy = self._request.old
+        # NOW is ``--discard-old``, and LATER is ``--keep-old``. Without a user of the nodes, no reader has the secret.
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
             return None
         readers, silent = self._other_readers(change, replicas)
@@ -266,6 +267,7 @@ class Rotation:
 
     def _other_readers(self, change: SecretChange, replicas: _Replicas) -> KnownReaders:
         """Return the readers that log in with a secret, except for the `replicas`."""
+        # Readers log in only as users of the nodes, so a token or an account on the source has none.
         if not (users := change.secret.names(OwnerKind.USER)):
             return KnownReaders((), ())
         known, silent = self._nodes.readers()
@@ -358,6 +360,7 @@ class Rotation:
         if not users:
             return replicas
         cluster = self._nodes.view()
+        # A candidate needs the whole binlog, so none replicates as a user that has a table filter.
         may_be_candidates = cluster.has_failover and not users <= set(cluster.filtered_users)
         managed = self._nodes.servers() if may_be_candidates else []
         for address in dict.fromkeys((*managed, *named)):
@@ -369,11 +372,13 @@ class Rotation:
                 for channels, change in found:
                     action(channels, change.new)
                     replicas.users.update(channel.user for channel in channels.found)
+                # The server counts as changed only if no other channel there may read the cluster with an old password.
                 if all(channels.is_complete for channels, _ in found):
                     replicas.ids.add(replica_id(read_identity(session).key))
         return replicas
 
     def _log_in(self, address: Address, job: Job, *, may_be_away: bool) -> DbaSession | None:
+        """Return a session, or None if the server does not respond and `may_be_away`. A refused login always raises."""
         with naming(address), first_login():
             try:
                 return DbaSession(self._context.login, address, self._observer, job=job)

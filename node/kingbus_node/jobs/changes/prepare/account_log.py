@@ -45,6 +45,7 @@ class AccountLog:
         if self.obstacle:
             return [] if exists else [create_user(source, account, name)]
         logged = create_user(source, account, name, is_logged=True, requirement=requirement)
+        # MariaDB with strict_password_validation refuses a new account's hash, because it cannot validate that.
         if exists or not insists_on_text(source.variables):
             return [logged]
         self.check_may_take_text()

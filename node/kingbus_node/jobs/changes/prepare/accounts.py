@@ -66,6 +66,7 @@ def plan_accounts(
     planned: dict[str, list[str]] = {}
     to_grant: list[str] = []
     for account in accounts:
+        # Callers reset passwords on a copy, which may have old ones, and on a server whose data will be replaced.
         outdated = _outdated_host(session, account) if resets_passwords else None
         if outdated:  # nothing is assumed about its privileges, so all are granted
             host: str | None = outdated
@@ -149,12 +150,14 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     if not (hosts := account_hosts(session, account.user)):
         return None
     problem: Text = f"{account.file} does not exist"
+    # `is_new` means that the password was just generated, so an existing account cannot have it.
     if not account.is_new:
         try:
             login = replace(session.login, user=account.user, password=account.password, origin="")
             with closing(login.connect(session.address)) as connection:
                 return str(connection.query("SELECT CURRENT_USER()")[0][0]).rpartition("@")[2]
         except (Refused, QueryError, Disconnected) as error:
+            # A fenced server does not tell which account has matched, so that is known only if there is just one.
             if getattr(error, "code", None) in _FENCED and len(hosts) == 1:
                 return hosts[0]
             if not isinstance(error, Refused):
@@ -184,6 +187,7 @@ def refuse_anonymous_account(session: DbaSession, account: NodeAccount) -> None:
     host = session.value("SELECT USER()").rpartition("@")[2]
     users = session.query(f"SELECT User FROM mysql.user WHERE Host = {quote(host)}")
     if ("",) in users and (account.user,) not in users:
+        # With failover, accounts are changed on each server by itself. Otherwise they go through the binlog.
         drop = "SET sql_log_bin = 0; DROP USER" if session.job.changes_server else "DROP USER IF EXISTS"
         raise OperationError(
             f"{session.address} has an anonymous account, which would keep {account.user} from logging in from this "

@@ -32,6 +32,7 @@ def refuse_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bo
 def _why_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bool) -> str:
     """Return the sign that a server belongs to another topology, as a phrase that follows "it"; or ''."""
     other_channels = [channel for channel in candidate.channels if not _reads_from(channel, source)]
+    # A replica whose channels all lead to the source is related.
     if candidate.channels and not other_channels:
         return ""
     has_data = not is_empty(candidate.session)
@@ -76,6 +77,7 @@ def _reads_from(channel: ChannelStatus, source: ServerPlan) -> bool:
     """Return whether a channel is known to lead to the source, or to a replica of it such as the cluster."""
     if resolve(channel.address) & resolve(source.address):
         return True
+    # MariaDB has only a server_id, which a server of another topology may have too.
     if not source.dialect.has_server_uuid:
         return False
     related = (source.identity, *registered_replicas(source.session))

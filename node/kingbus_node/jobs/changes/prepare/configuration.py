@@ -109,6 +109,7 @@ def plan_configuration(
     ``source.failover.rejoin``.
     """
     if files.exists:
+        # The cluster is installed if ``setup`` has written files for hosts, or if its account reads the binlog now.
         has_nodes = bool(files.hosts) or read_user(files.config.source) in server.readers()
     else:
         has_nodes = False
@@ -202,6 +203,7 @@ def plan_tls(files: ClusterFiles, session: DbaSession, *, is_new: bool) -> None:
     # A node that only verifies the CA does not send its password for caching_sha2_password.
     needs_key = tls.mode == "verify-ca" and bool(check.public_key(session))
     mode = "required" if needs_key else tls.mode
+    # The modes are ordered by strictness, so the nodes are already at least as strict.
     if modes.index(mode) <= modes.index(files.config.source.tls.mode):
         return
     if not is_new:  # the cluster may have servers that this run cannot check
@@ -284,6 +286,7 @@ def plan_keys(files: ClusterFiles, keys: Mapping[Address, str], observer: Observ
     """Add the servers' public keys, if the nodes need them. A server without one has ''."""
     settings = files.config.source
     keys = {address: key for address, key in keys.items() if key}
+    # The nodes need no keys if TLS verifies the servers' names, or if they may ask a server for its key.
     if not keys or not pins_keys(settings):
         return
     if settings.public_key_file is None:

@@ -51,6 +51,7 @@ def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) 
     for server in candidates:
         if own := [one for one in holders[server] if (one.grantee, one.privileges) not in covered]:
             yield from _warning(server, own, ())
+    # MariaDB has no super_read_only, so these accounts can write to a former source.
     if source.dialect.is_mariadb and any(holders.values()):
         yield (
             "If an application must keep those privileges, add these lines to my.cnf on each server once the nodes "

@@ -36,6 +36,7 @@ def script(server: ServerPlan) -> bytes:
     """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/tasks/turn-failover-off.md.\n"
     text = header + _as_lines(_statements(server))
+    # This is empty if the plan changes none of the settings for parallel apply.
     if parallel := restoring_script(server.dialect, server.parallel.originals):
         text += f"{_PARALLEL_APPLY}\n{_as_lines(parallel)}"
     return text.encode()
@@ -84,6 +85,7 @@ def _statements(server: ServerPlan) -> Iterator[str]:
             yield f"RESET PERSIST IF EXISTS {name}"
     if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
         yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"
+    # MySQL is fenced by offline_mode, and MariaDB by init_connect.
     if server.dialect.has_offline_mode:
         yield "RESET PERSIST IF EXISTS offline_mode"
         yield "SET GLOBAL offline_mode = OFF"

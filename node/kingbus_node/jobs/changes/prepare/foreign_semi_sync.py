@@ -57,6 +57,7 @@ def refuse_takeover(source: ServerPlan, candidates: Sequence[ServerPlan], reader
     asynchronous = [one for one in replicas if one.channels[0].connected and not _acknowledges(one)]
     cluster_dumps = len(readers) - len(others)
     has_more_clients = read_semi_sync(source.session).clients > cluster_dumps
+    # A semi-sync replica that is disconnected now is missing from that count.
     has_absent_client = any(_acknowledges(one) and not one.channels[0].connected for one in replicas)
     has_unnamed = len(others) > len(asynchronous)  # some reader is not known to be asynchronous
     if has_more_clients or has_absent_client or (has_unnamed and is_served_by_others(source, reader)):

@@ -73,6 +73,7 @@ class GtidChange:
         if not self._lacking:
             return True
         is_alone = self._cluster is None and not self._followers and not obstacles  # nothing reads from the source
+        # The DBA's account may not change global variables, as at a cloud provider.
         is_locked = source.lacks_gtids and not may_change_settings(source.session.grants, source.dialect)
         # Without readers, a server that cannot persist the settings simply gets them from my.cnf and a restart.
         if is_locked or (is_alone and not all(server.can_persist for server in self._lacking)):
@@ -103,6 +104,7 @@ class GtidChange:
     def _needs_transaction(self) -> bool:
         """Whether to write a first transaction with a GTID, whose arrival shows that the readers have caught up."""
         cluster = self._cluster
+        # `gtids_after_anonymous` is '' while no GTID has followed the cluster's last transaction without one.
         if cluster is not None and (self._source.lacks_gtids or cluster.state.metadata.gtids_after_anonymous == ""):
             return True
         return bool(self._followers)
@@ -156,6 +158,7 @@ class GtidChange:
         """Return whether a server is a delayed replica that may have yet to apply transactions without a GTID."""
         if not server.is_delayed:
             return False
+        # The source has only just stopped writing such transactions, or no cluster can tell whether they are applied.
         if self._source.lacks_gtids or self._cluster is None:
             return True
         return self._cluster.state.metadata.may_lack_anonymous(read_position(server.session))
@@ -204,6 +207,7 @@ class GtidChange:
         while not self._wait(lambda: has_reached(read_position(session), gtids)):
             before = seen
             seen = [channel.applied for channel in read_channels(session) if channel.applying]
+            # No applier is running, or none has advanced during the last timeout.
             if not seen or seen == before:
                 raise self._stalled(server.address, "catch up with the source", "Check its replication")
             self._observer.note(f"{server.address} is still catching up.")

@@ -45,6 +45,7 @@ def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], clus
         yield f"it replicates from {source.channels[0].address}. Run this command on that source first"
     named = {server.identity.uuid: server for server in (source, *others)}
     for server in others:
+        # Nothing can stop if both already have GTIDs, or if the server is no replica.
         if not (source.lacks_gtids or server.lacks_gtids) or not server.channels:
             continue
         channel = server.channels[0]

@@ -120,6 +120,7 @@ class Members:
     def check_galera(self) -> None:
         """Raise OperationError if the members of a Galera cluster would number transactions differently."""
         source = self._source
+        # The source is in no group, or in one of Group Replication.
         if source.group is None or source.group.galera is None:
             return
         groups: list[Group | None] = [source.group]
@@ -151,6 +152,7 @@ class Members:
             self._source.session.observer.step(f"Look for the account {self._account.user} on the other members")
         for _ in polling(REPLICATION_TIMEOUT, _pause_after, self._source.session.tick):
             was_denied = self._visit_all()
+            # Try again only while a member denies the login, and the account may still be on its way there.
             if not (was_denied and is_coming and self._unconfirmed()):
                 break
 

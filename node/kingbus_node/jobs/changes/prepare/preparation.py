@@ -173,6 +173,7 @@ class _Preparation:
 
     def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
+        # Its account does not read from the source, and the user has named no node.
         if not self._is_running and client.url == DEFAULT_URL:
             return
         try:
@@ -185,6 +186,7 @@ class _Preparation:
         except (OperationError, AdminError) as error:
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
+            # A missing or unrelated answer matters only if this cluster is known to read from the source.
             self._no_answer = Message(error) if self._is_running else ""
         else:
             self._cluster = cluster
@@ -294,6 +296,7 @@ class _Preparation:
                 self._set_up_failover(server, statements)
         left = [] if plan.gtids is None else plan.gtids.run()
         self._switch_to_auto_position(has_gtids=plan.gtids is not None)
+        # ``candidates add`` lists its server only once that is filled, and has no lines left to add to my.cnf.
         awaits_restart = self._request.awaits_restarts and self._candidates[0].option_lines
         if files.changes and self._request.lists_candidates and not awaits_restart:
             self._source.session.after_changes(files.write)
@@ -465,6 +468,7 @@ class _Preparation:
     ) -> None:
         """Add the keys, and then the manifests, whose Secret has a copy of them."""
         configuration.plan_keys(files, keys, self._observer)
+        # The user has asked for manifests, in this run or in an earlier one.
         if self._request.kubernetes or kubernetes.has_manifests(files.directory):
             kubernetes.add_manifests(files, self._request.kubernetes, reader, admin)
 
@@ -558,6 +562,7 @@ class _Preparation:
         If the source keeps none, the DBA must change that, so it is added to the source's work.
         """
         source = self._source
+        # The source writes no binlog yet.
         if "log_bin" in source.option_lines:
             return
         retention = read_binlog_retention(source.session)

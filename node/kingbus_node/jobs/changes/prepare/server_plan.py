@@ -111,6 +111,7 @@ class ServerPlan:
             return
         if self.variables[FLUSH_AT_COMMIT] in LOSSY_FLUSH:
             self._change(FLUSH_AT_COMMIT, "1")
+        # MariaDB keeps its fence in my.cnf. MySQL persists it, and so must load its persisted settings.
         if not self.dialect.has_set_persist:
             self.option_lines |= self._failover_option_lines(admin)
         elif not self.can_persist:
@@ -159,6 +160,7 @@ class ServerPlan:
 
     def plan_server_id(self, clashing: Collection[int], taken: Collection[int]) -> None:
         """Choose another id, which is not `taken`, if its own is one of the `clashing` ones."""
+        # A server with server_id 0 cannot take part in replication, so it always gets another id.
         if self.server_id and self.server_id not in clashing:
             return
         # The next free number could be that of a replica that is stopped, or that reads from the cluster.

@@ -84,6 +84,7 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
             raise
         with contextlib.closing(login.connect(address)) as connection:
             management = read_management(connection)
+        # Then only some grants are missing, and the error already names them.
         if management.may_manage:
             raise
         problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"

@@ -54,6 +54,7 @@ class SharedAccount:
         """Plan the account outside the binlog, on a source that cannot log it because of `obstacle`."""
         source = self._source
         user = self._account.user
+        # There are no statements if the account exists and has all its privileges.
         if not (statements := plan_accounts(source, [self._account], failover=False).get(user)):
             return
         if not self._log.may_skip_binlog:
@@ -84,6 +85,7 @@ class SharedAccount:
         privileges = [one for one in wanted if one in missing or session.grants.has(one)]
         reads_retention = any(grants.has("SELECT", scope) for scope in ("mysql.*", RDS_CONFIGURATION))
         lacks_retention = not reads_retention and has_table(session, RDS_CONFIGURATION)
+        # The account exists, and MySQL before 8.0 does not log a CREATE USER IF NOT EXISTS that finds it.
         if host is not None and not source.dialect.logs_existing_accounts:
             self._plan_unshared(missing, members)
             return

@@ -124,6 +124,7 @@ class _UsersChange:
         if options.tables:
             for warning in options.tables.warnings():
                 self._observer.note(f"Warning: {warning}.")
+        # An existing user has no `file` if the list of users itself has its password or a hash.
         credentials = users.credentials(name, file) if file else {"user": name}
         if options.query_as is None:
             users.put(credentials, options, None)
@@ -132,6 +133,7 @@ class _UsersChange:
                 account = QueryAs(users, name, options.query_as, source, candidates)
                 users.put(credentials, options, account.plan(options.tables, for_account))
                 account.set_up(options.tables)
+        # `users.users` is as it was on disk, so this is a new user. A run after a kill reuses the recorded password.
         if password is not None and name not in users.users and not self._observer.dry_run:
             self._files.remember(mark, password)
         self._deployment.apply()
@@ -276,6 +278,7 @@ class _UsersChange:
     @contextlib.contextmanager
     def _source(self) -> Iterator[tuple[ServerPlan, Sequence[Address]]]:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
+        # The node's status may be out of date, or names no current source.
         if self._client.stale or not (endpoint := self._status.source.endpoint):
             raise OperationError(
                 "the cluster cannot tell which server is its source", advice=Message("See ", suggest("status"))

@@ -124,6 +124,7 @@ class ClusterUsers:
         stems = itertools.chain([name], (f"{name}.{number}" for number in itertools.count(2)))
         files = (self._beside(f"{stem}.password") for stem in stems)
         unused = (file for file in files if self.files.shown(file) not in taken and not file.name.endswith(_MADE))
+        # A file that already has this password is reused, as after an interrupted run.
         file = next(file for file in unused if self._read_password(file) in (None, password))
         self.files.set(file, password)
         return file
@@ -154,6 +155,7 @@ class ClusterUsers:
     def put(self, credentials: Entry, options: UserOptions, query_as: Entry | None) -> None:
         """Add a user, or change those of its keys that differ. An existing item keeps its own `credentials`."""
         name = credentials["user"]
+        # A user that has no item in the list yet gets all its keys.
         keys = options.differences(UserOptions.of(self.users[name])) if name in self._entries else options.__slots__
 
         def edit(entries: list[Entry]) -> None:

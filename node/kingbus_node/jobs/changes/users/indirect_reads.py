@@ -58,6 +58,7 @@ def _read_by_view(view: TableName, text: str, functions: Collection[TableName]) 
     reading = {*_READING_FUNCTIONS, *own}
     try:
         calls = called_functions(text, Statement(b""))
+        # The server hides the query, or the view calls a function that may read data.
         if not text or "`(" in text or any(name.database or str(name.table).lower() in reading for name in calls):
             return None
         return list(named_tables(text, Statement(b"", view.database)))

@@ -51,6 +51,7 @@ class QueryAs:
         users = self._users
         account = self._account
         known = self._find_holder()
+        # Either a user already has the account, or it exists only on the source, or it is new.
         if known is not None:
             assert known.query_as is not None
             password = known.query_as.password
@@ -112,6 +113,7 @@ class QueryAs:
 
     def set_up(self, tables: TableFilter | None) -> None:
         """Carry out the `plan`, and check the result. A new account that can read too much is dropped again."""
+        # ``users add`` has not made this account, so `plan` has only checked it.
         if self._planned is None:
             return
         at_source, password = self._planned

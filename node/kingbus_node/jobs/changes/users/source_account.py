@@ -142,6 +142,7 @@ class SourceAccount:
         """Refuse to create the account if a candidate already has one of that name."""
         user = self._account.user
         for address, server in candidates.items():
+            # `is_new` is false once ``users add`` has recorded a password, and a candidate may then have the account.
             if self._account.is_new and self._hosts(server):
                 raise OperationError(
                     f"{address} already has an account {user}, which would conflict with the new account on the "
@@ -231,6 +232,7 @@ class SourceAccount:
         indirect = () if tables is None else self._read_catalog(tables).indirect_readers
         try:
             with self._logged_in() as connection:
+                # A user without a filter may read everything, so only its login is tried.
                 return "" if tables is None else self._read_leak(connection, tables, indirect)
         except ReadsBinlogError as error:
             return str(replace(error.problem, advice=error.remedy))  # the DBA has no session to reconnect
