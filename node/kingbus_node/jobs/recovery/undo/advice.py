@@ -26,6 +26,7 @@ _LACKS_ROWS: Final = (Obstacle.STATEMENT, Obstacle.ROW_IMAGE, Obstacle.PARTIAL_J
 
 def spare_helps(transaction: Transaction) -> bool:
     """Return whether a spare server overcomes the transaction's own refusal, if it has one."""
+    # A removal is a DROP or a TRUNCATE, the only DDL whose rows a spare server gives back.
     if transaction.refusal is None or transaction.removal is not None:
         return True
     return transaction.refusal.obstacle in _LACKS_ROWS and not transaction.has_ddl
@@ -43,6 +44,7 @@ def with_advice(
 
     `originals` are the transactions to undo, and `arguments` those of the undo as the user gave them.
     """
+    # A transaction or a part of the log is missing, so there is no command to suggest.
     if not originals or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
         advice = Message()
     elif isinstance(refusal, InseparableError):
@@ -63,6 +65,7 @@ def _advise_backup(
 ) -> Message:
     """Suggest the same undo with --spare if that can work, and otherwise a restore of the tables."""
     tables = list(dict.fromkeys(table for original in originals for table in original.transaction.tables))
+    # `has_spare` means that the user has already given --spare, and the undo was refused all the same.
     can_use_spare = not has_spare and _spare_overcomes(refusal, originals)
     with suppress(ServerError):  # which must not hide the refusal
         tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, originals)]))
@@ -76,6 +79,7 @@ def _advise_backup(
 
 def _spare_overcomes(refusal: CannotUndoError, originals: Sequence[OriginalTransaction]) -> bool:
     """Return whether a spare server overcomes this refusal, and also that of each of the transactions."""
+    # NeedsOldDefinitionError means that only a backup has what is needed, such as a table's definition before DDL.
     needs_backup = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
     return needs_backup and all(spare_helps(original.transaction) for original in originals)
 
@@ -103,6 +107,7 @@ def _restore(first: OriginalTransaction, tables: Sequence[TableName]) -> Suggest
     """Return the command that restores the tables as they were before the `first` of the transactions."""
     if len(tables) > _NAMED_TABLES:  # name their whole databases instead
         tables = list(dict.fromkeys(table._replace(table=None) for table in tables))
+    # If no table is known, the user has to fill in the placeholder.
     names = [str(table) for table in tables] or ["DATABASE.TABLE"]
     options = [word for name in names for word in ("--table", name)]
     if first.has_gtid:

@@ -25,6 +25,7 @@ def altered_tables(
     emptied or replaced. `fold` returns a name as the server compares it.
     """
     altered: dict[TableName, Alter | None] = {}
+    # A statement that is not ASCII may have two readings: in the session's character set, and in UTF-8.
     for text in statement.readings:
         parser = None
         try:
@@ -34,6 +35,7 @@ def altered_tables(
             if found and not changes_no_data(statement) and not _keeps_table(parser):
                 altered |= dict.fromkeys(found, _read_alter(parser, statement))
         except (NotUnderstoodError, RecursionError):  # then any table counts whose name is in the text
+            # DML alters no table, even if it cannot be parsed. Without a parser, not even the verb is known.
             if parser is None or parser.verb not in _DML:
                 altered |= {table: None for table in tables if str(table.table).lower() in text.lower()}
     return altered

@@ -62,21 +62,26 @@ class Choice:
 
     def kinds_in(self, part: TransactionPart, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
         """Return the kinds of row change to undo in the statements of one shape, or by default in any."""
+        # --column chooses only updates.
         if self.columns:
             return frozenset([ChangeKind.UPDATE])
+        # Nothing in this part is left out by --table or --type.
         if part.selected is None:
             return frozenset(ChangeKind)
+        # A shape is the list of the tables that one statement has changed, and how.
         if shape:
             return part.selected[shape]
         return frozenset(chain.from_iterable(part.selected.values()))
 
     def select_transactions(self, mistake: Mistake) -> None:
         """Forget the transactions that cannot have changed a chosen column. Raises OperationError if none remains."""
+        # Without --column, `Selection` has already removed the transactions that --type leaves out.
         if self.columns:
             kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
             mistake.originals[:] = [
                 original
                 for original in mistake.originals
+                # A transaction has no kinds if none of its changes is to a selected table.
                 if not original.transaction.kinds or any(map(kinds.intersection, original.transaction.kinds))
             ]
         if not mistake.originals:
@@ -119,6 +124,7 @@ class Choice:
     ) -> Iterator[tuple[Mistake, int]]:
         """Yield the changes to undo, and how many further ones that are chosen were undone by runs with a choice."""
         has_narrowed_part = any(part.is_partly_undone or part.selected is not None for part in mistake.parts)
+        # No option and no earlier run has left anything out, so the changes need not be copied.
         if not str(self) and not has_narrowed_part:
             yield mistake, 0
             return
@@ -213,6 +219,7 @@ class ChosenChanges(Mistake):
         self._parts: list[TransactionPart] = []
         self._numbers: dict[tuple[TransactionPart, StatementShape | None], int] = {}  # indexes in `_parts`
         for part in whole.parts:
+            # A part has no rows left if an earlier run has finished it, or `select_tables` has found nothing chosen.
             if part.rows_left:
                 self._add_part(part, choice)
             else:
@@ -232,6 +239,7 @@ class ChosenChanges(Mistake):
 
     def _number(self, piece: Piece) -> int:
         """Return the index of the part that records the progress of a piece."""
+        # This key is missing if `_add_part` has added one part for each shape.
         number = self._numbers.get((piece.part, None))
         return self._numbers[piece.part, _shape_of(piece)] if number is None else number
 
@@ -249,6 +257,7 @@ class ChosenChanges(Mistake):
         key = (part.table, part.sources)
         plain = self._tables_by_name[part.table].plain
         if key not in self._scopes:
+            # `sources` is empty unless a migration has followed the part, and has None for a column added since.
             logged = {at: part.sources[at] if part.sources else at for at in plain}
             self._scopes[key] = {at: column_scope(old) for at, old in logged.items() if old is not None}
         return self._scopes[key]
@@ -307,6 +316,7 @@ class ChosenChanges(Mistake):
             elif chosen_rows:
                 yield piece
             elif kind is not ChangeKind.UPDATE or piece.part.selected is not None:
+                # The plan lists these as left out. Updates count only if --table or --type has excluded them.
                 self.left_out[piece.part.table, kind] += piece.run.rows
         for (_, columns), alike in updates.items():
             yield from self._narrow_updates(alike, columns)
@@ -367,6 +377,7 @@ def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     for share in piece.part.shares:
         if share.shape is _shape_of(piece):
             records += [*share.rows_left_by_scope.items(), (WHOLE, share.rows_left)]
+    # No earlier run has undone only some of the types or columns in this part.
     if not records:
         yield piece, 0
         return

@@ -46,6 +46,7 @@ class SourceColumns:
     def present(self, table: TableName, place: FilePosition) -> tuple[str, ...] | None:
         """Return a table's present columns, or None if it may have been replaced since `place`."""
         names = self._present(table)
+        # A gap in the binlogs may hide DDL.
         if self._has_gap or None in self._later(table, place):
             return None
         return names
@@ -55,6 +56,7 @@ class SourceColumns:
 
         The source is asked only if the event has no names of its own, or a migration has followed it.
         """
+        # A table map has the names of its columns only with binlog_row_metadata = FULL.
         if table.columns[0].name is not None and not any(self._later(table.name, place)):
             return tuple(column.name or "" for column in table.columns)
         if self.present(table.name, place) is None:
@@ -83,6 +85,7 @@ class SourceColumns:
 
     def _read_present(self, table: TableName) -> tuple[str, ...] | None:
         definition = read_table(self._server(), table)
+        # There is no definition if the table no longer exists, or is a view.
         return None if definition is None else tuple(column.name for column in definition.columns)
 
     def _find_logged(self, table: TableMap, later: int) -> tuple[str, ...] | None:

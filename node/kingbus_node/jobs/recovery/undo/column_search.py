@@ -25,6 +25,7 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
     connections = ExitStack()
 
     def log_in() -> Queries:
+        # This runs only when the binlogs alone cannot name a column. An archive search then needs the cluster.
         if request.from_archive:  # which lacks the newest DDL
             names.read_ddl(ServedBinlogs(context.client).read(criteria.since))
         try:

@@ -75,6 +75,7 @@ class Constraints:
         transactions = Counter(part.table for part in mistake.parts if part.rows_left)
         for name, table in tables.items():
             if self._kinds[name] != {ChangeKind.INSERT}:
+                # The rows that one transaction has only deleted existed together, so their keys cannot collide.
                 has_dependent_steps = self._kinds[name] != {ChangeKind.DELETE} or transactions[name] > 1
                 self._add_unique_keys(table, has_dependent_steps=has_dependent_steps)
 
@@ -96,6 +97,7 @@ class Constraints:
         ends = [(parent, key.referenced, Role.HOLDER), (child, key.columns, Role.CHILD)]
         known = [(table, _fields(table, columns), role) for table, columns, role in ends if table is not None]
         for table, fields, role in known:
+            # The row events lack one of the key's columns.
             if not fields:
                 raise CannotUndoError(
                     f"the foreign key {key.name} has a generated column of {table.name} that the binlog lacks",

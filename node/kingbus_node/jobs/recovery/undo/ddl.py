@@ -28,6 +28,7 @@ _AS_WRITTEN: Final = (
 def accept_definitions(session: DbaSession) -> None:
     """Let the session create a table as it was, with those settings that the server and the account allow."""
     for setting in _AS_WRITTEN:
+        # A server rejects a variable that its release lacks, or that the account may not set.
         with suppress(QueryError, Refused):
             session.query(f"SET SESSION {setting}")
 
@@ -52,6 +53,7 @@ def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -
                 advice = "Remove the cause, and run the command again"
                 raise OperationError(f"cannot {purpose}", cause=error, advice=advice) from error
         finally:
+            # A trigger's settings may have changed the character set, so put the session back as it was.
             session.run(
                 f"SET NAMES utf8mb4, collation_connection = {collation}, lock_wait_timeout = {wait}", SQL_SESSION
             )

@@ -69,8 +69,10 @@ class DroppedTableHistory:
                 if self._states[lost] is _State.INTACT:
                     self._states[lost] = _State.LOST
             return True
+        # The mistake has dropped no table, so no undo has had a staging table.
         if not self._dropped:
             return False
+        # A savepoint is no DDL. But it may show that an earlier undo has written rows to a staging table.
         if record := ProgressRecord.parse(statement.data):
             if record.scope == WHOLE and record.digest in self._staged_parts:
                 self._written.add(self._staged_parts[record.digest])
@@ -83,6 +85,7 @@ class DroppedTableHistory:
         removal = read_removal(statement)
         named_tables = {table for table in self._tables if self._is_among(table, named)}
         with_named_staging = [lost for lost in self._dropped.values() if self._is_among(lost.staging, named)]
+        # An earlier undo has created, altered or renamed a staging table. `removal` is set for DROP and TRUNCATE.
         if removal is None and with_named_staging:
             for lost in with_named_staging:
                 if lost.name in named_tables:  # only the RENAME names both
@@ -90,6 +93,7 @@ class DroppedTableHistory:
             return True
         for lost in with_named_staging:  # the staging table is removed, and its rows with it
             self._written -= self._written_to(lost)
+        # A later TRUNCATE, or a removal of partitions, is left to the caller.
         if removal is not None and not removal.drops:
             return False
         # A new table of the same name is judged by its present columns.

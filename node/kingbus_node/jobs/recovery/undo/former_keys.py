@@ -26,10 +26,12 @@ def check_former_keys(
     keys = read_foreign_keys(source, {part.table for part in deleting}, may_list=source.grants.has("PROCESS"))
     related = {(key.child, key.parent) for key in keys}
     for part in deleting:
+        # A spare server has already shown the rows that were cascaded.
         if part.original.is_completed_by_spare:
             continue
         for child, transaction in dropped.items():
             is_candidate = _may_have_referred(child, part.table, related)
+            # An event hides no cascades if foreign_key_checks was off, or if the server logs cascaded changes.
             if is_candidate and any(run.hides_cascades for run in mistake.runs(part.original)):
                 raise NeedsOldDefinitionError(
                     f"{part.original.name} deleted from {part.table}, which may have cascaded to {child} by a foreign "

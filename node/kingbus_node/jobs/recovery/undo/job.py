@@ -71,5 +71,6 @@ def _log_in(login: Login, address: Address, observer: Observer) -> DbaSession:
         try:
             return DbaSession(login, address, observer, job=Job.UNDO)
         except Disconnected as error:
+            # By default this is the address that the nodes use, which this machine may not reach.
             advice = "If this machine reaches the source at another address, give that with --source"
             raise OperationError(Message(error), Reason.LOGIN, advice=advice) from error

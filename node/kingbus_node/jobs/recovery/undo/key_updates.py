@@ -39,6 +39,7 @@ def may_have_new_keys(
     def watch(statement: Statement, name: str, _place: FilePosition) -> None:
         updated = (one for one, kinds in changed_tables(statement) if ChangeKind.UPDATE in kinds)
         for one in filter(criteria.wants_table, updated):
+            # None in a name means that the statement's table is not known. A very long statement is truncated.
             if None in one or statement.truncated or assignment.search(statement.text):
                 assigning.add(name)
 
@@ -49,6 +50,7 @@ def may_have_new_keys(
         if isinstance(found, Gap):  # which may hide such an update
             return True
         if isinstance(found, Match) and found.name not in ignored:
+            # A change without a statement is from row events. One in statement format is judged by its text too.
             has_rows = any(change.statement is None or change.columns for change in found.changes)
             if has_rows or found.name in assigning:
                 return True

@@ -94,6 +94,7 @@ class LaterLog:
         for run in self._binlogs.read_from(self._scanner.last or first.start, first.committed):
             for found in self._scanner.scan_or_pass(run):
                 if isinstance(found, Gap):
+                    # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                     if found.is_temporary:
                         raise OperationError(f"{found.reason}. Nothing was changed", advice="Run the command again")
                     self._gap = self._gap or found
@@ -143,6 +144,7 @@ class LaterLog:
                 reason = f"changed {part.table}, which {name} has since altered, emptied, renamed or dropped"
                 raise refuse(Obstacle.TABLE_CHANGED, reason)
         for place, (name, alter) in self._migrations_after(part).items():
+            # The ALTER TABLE was committed after the rows were converted, for example while the user was asked.
             if alter.changes_columns and place not in self._taken_migrations:
                 reason = f"changed {part.table}, which {name} has altered meanwhile"
                 raise refuse(Obstacle.TABLE_CHANGED, reason, advice="Run the command again")
@@ -186,6 +188,7 @@ class LaterLog:
             altered = (table for table, kinds in changed_tables(statement) if kinds == (ChangeKind.DDL,))
             self.dropped_keys |= dict.fromkeys(altered, name)
         for table, alter in altered_tables(statement, self._tables, self._fold).items():
+            # The statement is no ALTER TABLE that is known to keep all rows.
             if alter is None:
                 self._replacements[table] = place, name
             else:

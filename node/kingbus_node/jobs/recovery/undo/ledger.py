@@ -164,6 +164,7 @@ class Ledger:
 
     def chain_of(self, step: int) -> int:
         found = self._db.execute("SELECT chain FROM links WHERE step = ?", (step,)).fetchone()
+        # A step without a link is the newest of its row.
         return step if found is None else int(found[0])
 
     def store_tracks(self, tracks: Iterable[tuple[str, bytes]]) -> None:
@@ -269,6 +270,7 @@ def _broken_references(
     children = counts[Role.CHILD] + _total(moves, Role.CHILD) + min(0, _total(later, Role.CHILD))
     parent_moves = _net(moves, Role.HOLDER)
     leaving = [move for move in parent_moves if move.delta < 0 and not move.is_skipped]
+    # The undo would remove the last parent row, to which other rows still refer.
     if parents <= 0 and leaving and children > 0:
         return [(move, ConflictKind.HAS_CHILDREN) for move in leaving]
     # If the parent cannot come back because its key is taken, the row with that key is not the children's parent.

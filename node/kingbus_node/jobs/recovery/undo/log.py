@@ -54,6 +54,7 @@ class ClusterLog(ServedBinlogs):
         name = own.parts[-1].name
         if self._context.archive_name not in (None, name):
             raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
+        # The nodes have found another history's binlogs at this URL, and store nothing there any more.
         if own.foreign is not None:
             advice = Message("see ", suggest("archive status"))
             raise OperationError(f"{own.foreign} has another history", Reason.BACKUP, advice=advice)
@@ -82,6 +83,7 @@ class ClusterLog(ServedBinlogs):
         if not self._is_purged(start):
             yield from self._cluster.binlogs.read(start)
             return
+        # The open file can only be read forwards.
         if self._file is None or not self._file.is_before(start):
             runs = self._read_archive(RestoreTarget(position=start))
             head = self._read_archive(RestoreTarget(position=start._replace(offset=FIRST_POSITION)))
@@ -108,6 +110,7 @@ class ClusterLog(ServedBinlogs):
     @property
     def _has_archived_files(self) -> bool:
         state = self._cluster.state
+        # Files are numbered from 1, so a higher number means that some were purged.
         return state.oldest_file > 1 and bool(state.metadata.archive)
 
     def _serves_all(self, since: int | None) -> bool:
@@ -120,6 +123,7 @@ class ClusterLog(ServedBinlogs):
         """Return whether a position is in an old file that the nodes no longer serve."""
         file = place.file
         state = self._cluster.state
+        # Nothing is purged while the oldest file is the first, or the log is empty. The current file never is.
         if state.oldest_file == 1 or state.file is None or place.reaches(FilePosition(state.file.name, 0)):
             return False
         if file not in self._is_served:
@@ -155,6 +159,7 @@ class ClusterLog(ServedBinlogs):
             header_entry = stop.entry_index - 1 if stop.rest is None else stop.entry_index
             return ArchivedBinlogs(catalog).read_entries(header_entry)
         runs = ArchivedBinlogs(catalog).read_entries(stop.entry_index)
+        # `rest` is set if the target is within a log entry, and not at its start.
         return runs if stop.rest is None else _begin_at(stop.rest.end_pos, runs)
 
     def _archive_end(self) -> int:
@@ -198,6 +203,7 @@ class _ArchivedFile:
 
     def read(self, offset: int) -> Iterator[bytes | EventBlock]:
         """Yield the file's FORMAT_DESCRIPTION, and its events from `offset` on."""
+        # From the first position on, the FORMAT_DESCRIPTION is among the events anyway.
         if offset != FIRST_POSITION:
             yield EventBlock(self._format, [0, len(self._format)])
         self._offset = offset
@@ -221,6 +227,7 @@ class _ArchivedFile:
             if run.file != self._name:
                 return
             end = run.position
+            # A run may end within a transaction. If that is a fault, a gap follows.
             with suppress(IncompleteError):
                 for event in single_events(run.chunks):
                     head, size = head_and_size(event)

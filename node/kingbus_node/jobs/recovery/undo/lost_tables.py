@@ -38,6 +38,7 @@ def staging_name(transaction: str, table: TableName) -> TableName:
 
 def counter_of(table: CreateTable) -> int:
     """Return the next value of a table's AUTO_INCREMENT column."""
+    # SHOW CREATE TABLE leaves the option out while the next value is 1.
     return int("".join(table.option("auto_increment")) or 1)
 
 
@@ -87,6 +88,7 @@ def read_lost_tables(spare: DbaSession, original: OriginalTransaction, names: It
     with closing(connect()) as session:
         exact = ExactDefinitions(session, connect, spare.observer.note)
         for name in names:
+            # A statement such as DROP TABLE IF EXISTS can name a table that did not exist.
             if (definition := read_table(spare, name)) is None:
                 continue
             database, table = map(str, name)

@@ -135,6 +135,7 @@ class Matches:
         # Files have their times in seconds. One more shows whether the range starts just before the oldest.
         for found in search.run(self._binlogs.read(max(0, (criteria.since or 0) - SECOND))):
             if isinstance(found, Gap):
+                # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                 if found.is_temporary:
                     raise OperationError(f"{found.reason}. Nothing was changed. Run the command again")
                 raise CannotUndoError(f"the binlogs have a gap in that range: {found.reason}", Obstacle.NOT_IN_BINLOG)
@@ -144,6 +145,7 @@ class Matches:
                     has_ended = True
             else:  # a note, which may say that a prepared XA transaction was rolled back
                 self._found.pop(found.rolled_back, None)
+        # The last match of the first run was not found again, so it is not known where its range ends.
         if self._last and not has_ended:
             raise OperationError("an earlier run of this search had other matches. Give --time and --until as dates")
         self._check_start(search.first)
@@ -154,6 +156,7 @@ class Matches:
         """Keep a match, unless it belongs to an undo, is DDL that should stay, or follows an earlier run's range."""
         is_only_ddl = all(change.kind is ChangeKind.DDL for change in match.changes)
         ddl = match.changes[0].statement if is_only_ddl else None
+        # DDL has no savepoint. That of an undo is known by its comment, or by the name of a staging table.
         if match.name == self._undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
             self._undos += 1
         elif ddl and not self._takes_ddl(ddl):
@@ -181,6 +184,7 @@ class Matches:
         `first` is the commit time of the first transaction that the search has read.
         """
         state = self._cluster.state
+        # Without GTIDs (`by_position`), nothing shows whether the source had transactions before the oldest binlog.
         may_lack_history = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
         since = self._criteria.since or 0
         if may_lack_history and self._binlogs.starts_at_oldest and first is not None and since < first:

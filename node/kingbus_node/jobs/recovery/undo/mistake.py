@@ -139,6 +139,7 @@ class Mistake(TransactionReader):
             self._read_all(log, WantedSet(""), places)
             self._selection.follow_statements(self.originals)
         for part in self.parts:
+            # Another run may select only some of these statements, so progress is also recorded for each shape.
             if len(shapes := dict.fromkeys(shape for _, shape in part.statements)) > 1:
                 part.shares = [
                     TransactionPart(part.original, part.table, part.rows, part.rows, shape=shape) for shape in shapes
@@ -151,6 +152,7 @@ class Mistake(TransactionReader):
             place = self._places[-1]
             if not log.can_start(place) or not self._read_from(log, place, None):
                 raise _missing(f"no transaction starts at {place} in the cluster's binlogs")
+        # The text is empty once every GTID has been found.
         while str(gtids):
             first = gtids.first()
             start = log.find(first)
@@ -206,6 +208,7 @@ class Mistake(TransactionReader):
         """Add changes from a spare server. They precede the logged ones, so that parents return before children."""
         transaction = original.transaction
         name = run.table.map.name
+        # The spare server has compared a table that --table or --keep-table leaves out.
         if not self.matches(name, original):
             self.other_tables.add(name)
             return
@@ -359,6 +362,7 @@ class Mistake(TransactionReader):
         transaction = self.transactions[-1]
         committed = application_commit_time(event, has_checksum).time
         has_gtid = bool(transaction.gtid)
+        # An anonymous transaction is named by FILE:POSITION.
         transaction.gtid = transaction.gtid or str(start)
         server_id = int.from_bytes(event[5:9], "little")
         self.originals.append(OriginalTransaction(transaction, start, has_gtid, committed, server_id, event))
@@ -367,6 +371,7 @@ class Mistake(TransactionReader):
     def _wants(self, table: TableName) -> bool:
         """Return whether a table is selected in the open transaction. If not, note it among the other tables."""
         is_wanted = self.matches(table, self.originals[-1])
+        # A name without a database stands for a statement that names no table, such as GRANT.
         if not is_wanted and table.database is not None and table not in self.originals[-1].other_tables:
             self.originals[-1].other_tables += (table,)
             self.other_tables.add(table)
@@ -396,6 +401,7 @@ class Mistake(TransactionReader):
 
     def _note_rows(self, head: bytes) -> None:
         """Note the table and the kind of change of a row event for the open statement, and whether that ends here."""
+        # No table map has described this table id, so its table is not known.
         if (number := head[TABLE_ID]) not in self._definitions:
             return
         if number not in self._mapped:
@@ -410,6 +416,7 @@ class Mistake(TransactionReader):
         shape = self._add_shape(StatementShape(changes))
         self._mapped.clear()
         for table, _ in changes:
+            # A table has no part if it is not selected, or if its rows were not kept because of a refusal.
             if part := self.originals[-1].parts.get(table):
                 if part.statements and part.statements[-1][1] is shape:  # a series of one shape has one entry
                     part.statements.pop()

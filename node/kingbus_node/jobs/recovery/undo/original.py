@@ -120,6 +120,7 @@ class TransactionPart:
         """Whether a delete and an insert may be one update, in which a spare server has found no common key."""
         transaction = self.original.transaction
         has_both = all(transaction.counts[self.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
+        # A transaction that has logged only inserts and deletes has updated no row.
         only_replaces = transaction.kinds == {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
         return self.is_from_spare and has_both and not only_replaces
 

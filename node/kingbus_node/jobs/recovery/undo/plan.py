@@ -109,6 +109,7 @@ class UndoPlan:
         """Do the work on a batch that needs neither the session nor the ledger. Any thread may call this."""
         groups = group_pieces(batch.pieces, self.tables)
         for group in groups:
+            # A delete has left no row to compare.
             if group.after is not None:
                 compared = group.changed.union(group.table.key)
                 group.after.forms(islice(compared, _FORMS_AHEAD // len(batch.steps)))  # the group caches the result
@@ -123,6 +124,7 @@ class UndoPlan:
         is_simple = self._has_one_change_per_table(len(counts))
         groups = self._checked_groups() if is_simple else self._groups_of(names)
         self._repeated = RepeatedKeys(filter(lambda group: group.table.name in names, groups))
+        # The assumption was wrong, or the first pass has only collected the keys.
         if self._repeated or not is_simple:
             self._check_again(finds_reinserted=False)
         self._wait_for(self.ledger.judge())
@@ -148,6 +150,7 @@ class UndoPlan:
 
     def _groups_of(self, names: Collection[TableName]) -> Iterator[Group]:
         """Yield the changes to some tables, without checking them."""
+        # The mistake has only deleted rows.
         if not names:
             return
         for batch in self.batches():
@@ -246,6 +249,7 @@ class UndoPlan:
     ) -> Iterable[Conflict]:
         """Lock and check the rows, and commit their undo. Or else roll back, and return the conflicts."""
         self._unrecorded |= {piece.part: piece.row for piece in batch.pieces}
+        # Every step of the batch is skipped or needless. A later transaction records that.
         if not pieces:
             return ()
         with ExitStack() as overlap, self._transaction(groups), closing(Ledger(self._constraints.rules)) as ledger:
@@ -303,6 +307,7 @@ class UndoPlan:
                     groups = group_pieces([single], self.tables)
                     self.writer.write(self.writer.packets([single], groups, assignments))
                 except QueryError as error:
+                    # Any other error, such as a lock timeout, says nothing about the row.
                     if error.code not in _REJECTIONS:
                         return
                     failed_chains.add(row_chain)
@@ -321,6 +326,7 @@ class UndoPlan:
             session.run(SQL_SESSION, "SET SESSION autocommit = 0", "START TRANSACTION", _GUARD)
             for table in {group.table for group in groups}:
                 session.query(f"SELECT 1 FROM {quote_table(table.name)} LIMIT 0 FOR UPDATE")  # keeps DDL away
+                # Triggers matter only if the plan has assumed that the table has none.
                 has_new_triggers = not table.may_have_triggers and has_triggers(session, table.name)
                 if has_new_triggers or read_table(session, table.name) != table.matched.definition:
                     raise OperationError(f"{table.name} was altered during the undo. Run the same command again")

@@ -72,6 +72,7 @@ class Planner:
         maps = _table_maps(mistake)
         keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
         keys = [replace(key, parent=self._staged.get(key.parent, key.parent)) for key in keys]
+        # Without an inverter, the undo uses SQL. That is so if the account may not run BINLOG statements.
         inverter = prepare_session(session, mistake)
         if self._needs_sql:
             inverter = None
@@ -141,6 +142,7 @@ class Planner:
     ) -> None:
         """Refuse changes of which the binlog has only a part: it lacks cascades, and some generated columns."""
         cascades = {name: self._cascades_from(table, keys) for name, table in tables.items()}
+        # Neither check can fail, so the rows need not be read.
         if not any(cascades.values()) and not any(table.matched.depends_on_time_zone for table in tables.values()):
             return
         for batch in mistake.batches(self._request.batch_rows):
@@ -185,6 +187,7 @@ def _check_generated_columns(piece: Piece, table: UndoTable) -> None:
 def _check_cascades(piece: Piece, cascades: Sequence[Cascade]) -> None:
     """Refuse changes that a foreign key may have passed on to rows that neither the binlog nor a spare has given."""
     original = piece.part.original
+    # An event hides no cascades if foreign_key_checks was off, or if the server logs cascaded changes.
     if not piece.run.hides_cascades or original.is_completed_by_spare:
         return
     name = piece.part.table

@@ -95,6 +95,7 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
         return False
 
     def advances(old: str, new: str) -> bool:
+        # A first value after NULL counts as an advance, but clearing the column does not.
         if NULL in (old, new):
             return old == NULL
         if is_counter:

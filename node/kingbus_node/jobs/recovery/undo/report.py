@@ -40,6 +40,7 @@ def report_conflicts(
     if not result.conflicts:
         return
     unpaired = _unpaired_table(plan)
+    # `skips` is the option --skip-conflicts.
     will_skip = skips and unpaired is None
 
     def save() -> None:
@@ -88,6 +89,7 @@ def _show_rows(session: DbaSession, result: UndoResult, shown_before: Sequence[S
 
 def _conflicts_error(result: UndoResult, unpaired: TableName | None) -> ConflictsError:
     """Return the error that stops the undo. `unpaired` is a table whose conflicts cannot be skipped, if any."""
+    # Rows have been undone if the conflict arose after the first check, and was found in a later batch.
     done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
     problem = f"{_count_rows(result)} with later work, so {done}"
     if result.saved_to:

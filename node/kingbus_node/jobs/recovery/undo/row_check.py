@@ -127,6 +127,7 @@ class RowCheck(ABC):
         self._assignments = {}
         traced: dict[UndoTable, list[_Traced]] = defaultdict(list)
         for group in groups:
+            # The plan sets `trace_all` for a batch whose rows it compares with the prediction after writing them.
             is_traced = np.ones(len(group.steps), np.bool_) if trace_all else self._check_together(group)
             if is_traced.any():
                 traced[group.table] += _whole_rows(group.subset(np.flatnonzero(is_traced).tolist()))
@@ -146,6 +147,7 @@ class RowCheck(ABC):
         if group.after is not None and not is_traced.all():
             is_traced |= ~self._find_unchanged(group, ends)
         is_plain = ~is_traced
+        # These changes are deletes.
         if group.after is None:
             for row in self._reinserted(group):
                 if is_plain[row]:
@@ -208,6 +210,7 @@ class RowCheck(ABC):
         row = None  # as it is before the undo of this change
         result = change.before  # and as it is afterwards
         rewritten = _UNTOUCHED
+        # An insert or an update has left a row, which has to be found. A delete has not.
         if change.after is not None:
             chain, row, rewritten = self._take_row(table, change, found)
             if row is not None:
@@ -215,10 +218,12 @@ class RowCheck(ABC):
                 untouched = rewritten.columns if planned is None else planned
                 result = self._take_back(table, chain, change, row, untouched)
             elif not _changes_key(table, change) and self._missing_rows_are_deleted(table):
+                # The row is missing. If later work has deleted it, there is nothing left to undo.
                 self._ledger.add_needless(step, chain, Needless.DELETED)
                 return
             else:
                 self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
+        # The undo of an insert leaves no row.
         if result is not None:
             track = self._track(table, _key(table, result), found)
             if change.after is None and track.freed_by is not None and not table.lookup.is_scan:
@@ -266,6 +271,7 @@ class RowCheck(ABC):
         if changed := self._changed_again(table, change, row, untouched):
             self._ledger.add_row_conflict(_clash(table, chain, step, changed))
         elif before is not None and after is not None:
+            # Later work has written every column that this update has changed.
             if untouched and not self._assignments[step].columns:
                 self._ledger.add_needless(step, chain, Needless.RESTORED)
             return self._merge(table, step, row, before, after)
@@ -295,10 +301,13 @@ class RowCheck(ABC):
             self._assignments[update.step] = Assignment(table.with_results(undone, update.mapped))
             return ()
         results = [formula.position for formula in stale]
+        # A formula without a position is a CHECK constraint.
         has_check = None in results
         needs_sql = has_check or not self._session.dialect.derives_columns_of_row_events
+        # The key by which the row is found would change, or SQL is needed and would run the table's triggers.
         if any(position in table.key for position in results) or (needs_sql and table.may_have_triggers):
             inputs = {position for formula in stale for position in formula.inputs}
+            # --column or --keep-column has chosen only some of the inputs that the mistake has changed.
             if inputs & table.mixed:
                 raise CannotUndoError(
                     f"a generated column or a CHECK of {table.name} depends on {', '.join(table.names(inputs))}, and "
@@ -395,6 +404,7 @@ class FirstCheck(RowCheck):
     def _reinserted(self, group: Group) -> list[int]:
         assert group.before is not None
         table = group.table
+        # In a table without a key, an equal row may be another one that was never deleted.
         if not self._finds_reinserted or table.lookup.is_scan:
             return []
         old = group.before
@@ -410,6 +420,7 @@ class FirstCheck(RowCheck):
         clears that suspicion if the column has the value from before that one.
         """
         step, _, before, after, changed = change
+        # Only updates are followed.
         if before is None or after is None:
             return newer
         own = {at for at in _compared(table, changed) if at in newer.columns or row[at] != after[at]}

@@ -143,6 +143,8 @@ class UndoRun:
                 self._undo(mistake)
             except CannotUndoError as error:
                 has_spare = request.spare is not None
+                # The error comes from a later migration whose conversion needs the old definition, from a foreign key
+                # that was dropped since, or from an earlier run that got its rows from a spare server.
                 if isinstance(error, NeedsOldDefinitionError) and has_spare and not compares_all:
                     places = [original.start for original in mistake.originals]
                     self._attempt(named._replace(places=places), compares_all=True)
@@ -151,6 +153,7 @@ class UndoRun:
             except BinlogError as error:
                 raise OperationError("cannot read the cluster's binlogs", cause=error) from error
             except sqlite3.Error as error:
+                # The ledger of conflicts is a temporary SQLite database.
                 advice = "Check the space in TMPDIR"
                 raise OperationError("cannot write a temporary file", cause=error, advice=advice) from error
 
@@ -168,6 +171,7 @@ class UndoRun:
     def _undo(self, mistake: Mistake) -> None:
         """Undo whatever earlier runs have left of a mistake that has been read."""
         _check_events(mistake.originals)
+        # The transactions have changed no row of a selected table, and have dropped or emptied none.
         if not mistake.parts and not mistake.lost:
             self._check_table_option(mistake)
             return
@@ -214,6 +218,7 @@ class UndoRun:
         result.taken_back_by = later_log.taken_back_by
         conflict_file = ConflictFile(request.save_dir, mistake, str(request.choice))
         request.choice.select_tables(session, mistake)
+        # An earlier run has saved the rows that it skipped, so the summary names that file again.
         if result.undone_by and conflict_file.path.exists():
             result.saved_to = conflict_file.path
         if not request.accept_cascades:
@@ -260,6 +265,7 @@ class UndoRun:
         with planner.plan(work.mistake, choice) as planned:
             plan = planned.plan
             self.result.rows_undone_before += planned.undone_before
+            # No change that is left matches the options, or earlier runs with such options have undone them all.
             if not plan.steps:
                 self.result.is_finished = True
                 return
@@ -349,6 +355,7 @@ class UndoRun:
         if done := self.result.rows_undone_before:
             note(f"An earlier run has undone or skipped {done:,} of {done + mistake.rows_left:,} row changes.")
         status = read_binlog_status(session)
+        # The filters are binlog_do_db and binlog_ignore_db.
         if status is not None and status.filters:
             note(f"The source has {' and '.join(status.filters)}: changes that it has not logged are not undone.")
         for line in restorer.describe():
@@ -372,6 +379,7 @@ class UndoRun:
             raise OperationError("nothing was changed", advice="To undo without a question, add --yes")
         wait_for_log(self._session, self._cluster)  # the check and the question may have taken long
         later_log.catch_up(self._session)
+        # Another undo of the same transactions has committed since this run first read the log.
         if later_log.undone_by != self.result.undone_by:
             problem = f"{later_log.undone_by} has undone some of the rows meanwhile"
             raise OperationError(problem, advice="Run the command again")
@@ -411,6 +419,7 @@ def _check_numbering(mistake: Mistake, later_log: LaterLog) -> None:
             continue
         earlier_run = f"an earlier run, up to {later_log.undone_by}"
         problem = f"{earlier_run}, has undone changes of {part.original.name} to {part.table}"
+        # If --spare is given, `_attempt` answers this error by getting all rows from the spare server.
         if not part.is_from_spare:
             raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
         advice = f"Undo that run's transactions first, or add --keep-table {shell_words(part.table)}"

@@ -94,6 +94,7 @@ class Selection:
         remaining = []
         for original in originals:
             selected, others = self._split(original)
+            # A transaction goes only if it has changed a named table, and --type leaves out all of those changes.
             if selected or not self._has_named_table(others):
                 remaining.append(original)
             if not others and _can_select_whole(original, selected):
@@ -121,6 +122,7 @@ class Selection:
         if not self._follows_effects:
             return
         for original, lacking in incomplete.items():
+            # There is nothing to separate in a transaction that is selected whole, and DDL does not cascade.
             if original.name not in self._whole and not original.transaction.has_ddl:
                 self._follow_cascades_of(original, lacking)
 
@@ -221,6 +223,7 @@ class Selection:
         found = set[TableKind]()
         while waiting:
             parent, kind = waiting.pop()
+            # The table of a statement is not known, so neither are its foreign keys.
             if not _is_single(parent):
                 continue
             for key in self._keys_to(parent):

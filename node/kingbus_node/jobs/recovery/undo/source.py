@@ -48,6 +48,7 @@ def check_source(session: DbaSession, cluster: ClusterView) -> None:
 def _other_domains(session: DbaSession, cluster: ClusterView) -> set[int]:
     """Return the log's MariaDB domains that the source may have deleted: all but the one in which it writes."""
     log_gtids = cluster.state.executed
+    # MySQL's GTIDs have no domains.
     if not isinstance(log_gtids, MariadbState):
         return set()
     return log_gtids.position().keys() - {int(session.required_value("SELECT @@GLOBAL.gtid_domain_id"))}
@@ -67,6 +68,7 @@ def check_own_writes(session: DbaSession, originals: Iterable[OriginalTransactio
     """Raise OperationError if the server replicates, and a transaction was written by another server."""
     own = read_identity(session, as_member=False).server_id
     foreign = next((original for original in originals if original.server_id != own), None)
+    # Another server_id alone is no obstacle: after a failover, the former source has written the mistake.
     if foreign and any(channel.connected or channel.applying for channel in read_channels(session)):
         raise OperationError(
             f"{session.address} is a replica, and {foreign.name} was written by the server with server_id "
@@ -78,6 +80,7 @@ def check_own_writes(session: DbaSession, originals: Iterable[OriginalTransactio
 def wait_for_log(session: DbaSession, cluster: ClusterView) -> None:
     """Wait until the cluster has what the source has now, and so any earlier undo. Raises OperationError."""
     gtids = read_gtids(session).executed
+    # If the source has no GTIDs, its binlog position is compared instead.
     end = read_binlog_end(session) if cluster.by_position else None
 
     def has_arrived() -> bool:

@@ -32,6 +32,7 @@ def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | 
     """
     before = None if change.before is None else change.table.values(change.before)
     after = None if change.after is None else change.table.values(change.after)
+    # An insert has no row before, and a delete has none after.
     if before is None:
         return f"DELETE FROM {quote_table(table.name)} WHERE {_condition(table, after or {})}"
     if after is None:
@@ -66,6 +67,7 @@ def check_spelling(table: UndoTable, change: RowChange) -> None:
     before = change.table.values(change.before) if change.before else {}
     after = change.table.values(change.after) if change.after else {}
     for position in table.json_columns:
+        # A NULL has no type to lose, and a value that an update has left unchanged is not written.
         if (data := before.get(position)) and data != after.get(position) and has_sql_types(data):
             raise CannotUndoError(
                 f"a JSON value in {table.name} holds a DECIMAL, a time or bytes, which SQL would turn into another "
@@ -115,6 +117,7 @@ def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:
 
 def _string(data: bytes, charset: str) -> str:
     """Return text as text if it survives the conversion from UTF-8 and a terminal, and anything else in hex."""
+    # KeyError means a character set that is not in `_CODECS`.
     with suppress(UnicodeDecodeError, KeyError):
         literal = quote(data.decode("ascii" if charset == "binary" else _CODECS[charset])).translate(_ESCAPES)
         if literal.isprintable():

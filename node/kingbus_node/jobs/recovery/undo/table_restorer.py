@@ -144,6 +144,7 @@ class TableRestorer:
 
     def _is_below(self, table: TableName, counter: int) -> bool:
         """Return whether a table exists, and has an AUTO_INCREMENT column whose next value is below `counter`."""
+        # A counter of 1 means that the old table had no AUTO_INCREMENT column, or had never used it.
         if counter == 1 or read_table(self._session, table) is None:
             return False
         (shown,) = self._session.table(f"SHOW CREATE TABLE {quote_table(table)}")
@@ -169,6 +170,7 @@ class TableRestorer:
             yield "A dry run creates no table, so it neither shows these rows nor checks them for conflicts."
         for name in self._low_counters:
             yield f"AUTO_INCREMENT of {name} goes back up to {self._counters[name]}."
+        # DROP DATABASE has a name without a table.
         dropped_databases = {lost.name.database for lost in self._states if lost.removal.tables[0].table is None}
         for database in dropped_databases:
             yield f"The views, routines and events of {database} are not restored. To get them, restore a server."
@@ -178,6 +180,7 @@ class TableRestorer:
         name = lost.name
         also = f", with {counted(len(lost.triggers), 'trigger')}" if lost.triggers else ""
         yield f"{name} will be created again{also}. While it is being filled, its name is {lost.staging}."
+        # Table filters take a staging table for a shadow of its table only if its name contains the whole name.
         if name not in shadowed_tables(lost.staging):
             yield "Warning: that name is cut short, so a table filter that names the table must list it too."
         collation = self._collation(name.database)
@@ -200,6 +203,7 @@ class TableRestorer:
     def staging(self) -> Iterator[None]:
         """Create empty staging tables, and direct the mistake's rows to them. Drop them again if the block fails."""
         session = self._session
+        # No table has to be created.
         if not self.staged:
             yield
             return
@@ -209,6 +213,7 @@ class TableRestorer:
             self._drop_staging()
             for lost in self._missing:
                 database = str(lost.name.database)
+                # A database without a collation does not exist, as after DROP DATABASE.
                 if database not in created_databases and not self._collation(database):
                     run_ddl(session, f"create the database {database}", lost.create_database)
                     created_databases.append(database)

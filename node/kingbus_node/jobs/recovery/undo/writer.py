@@ -67,6 +67,7 @@ def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
 
 def _may_run(session: DbaSession, statements: Sequence[str]) -> bool:
     """Run statements that change only the session, and return whether the server has accepted them."""
+    # The server rejects them if the account lacks a privilege, as on a managed service.
     with suppress(Refused, QueryError):
         session.connection.run(statements)
         return True
@@ -203,6 +204,7 @@ def _writes(
     """Yield the changes to invert, newest first. An update has only its key and the columns that are undone."""
     updates = {group.run.table: _Updates(group) for group in groups if group.before and group.after}
     for piece in pieces:
+        # Inserts and deletes are inverted whole.
         if piece.run.before is None or piece.run.after is None:
             yield piece.run
         else:
@@ -218,6 +220,7 @@ class _Updates:
         self._table = group.table
         mapped = group.run.table
         self._steps = group.steps
+        # In a table without a key, the server needs the whole row to find it.
         self._finder = mapped if self._table.lookup.is_scan else mapped.only(self._table.key)
         self._keys = group.after.columns.images(position for position, _ in self._finder.columns)
         # A row that needs no tracing has all of these as its update left them, whether that changed them or not.
@@ -231,6 +234,7 @@ class _Updates:
         usual = Assignment(self._columns)
         if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):
             rows = slice(first, first + piece.run.rows)
+            # There are no columns if the updates have changed no value.
             if self._columns:
                 yield RowRun(self._written, self._values[rows], self._keys[rows], after_table=self._finder)
             return
