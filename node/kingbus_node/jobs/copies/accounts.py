@@ -29,6 +29,7 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
 
 def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[str]:
     """Yield what a server still needs after it has loaded the system tables of `version`. Raises ServerError."""
+    # The version is empty for a dump file that lacks the system tables, or does not name its server's version.
     if version and version[:2] < session.dialect.series:
         yield (
             f"{session.address} gets the system tables of version {version[0]}.{version[1]}, with which statements "
@@ -36,6 +37,7 @@ def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[
             "If the command has failed, run it again after that."
         )
     loaded = loaded_plugins(session)
+    # A dry run has loaded no accounts, and gets None.
     accounts = session.after_changes(lambda: accounts_by_plugin(session)) or {}
     for plugin, (first, count) in accounts.items():
         if plugin not in loaded:

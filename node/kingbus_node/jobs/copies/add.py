@@ -56,6 +56,7 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
     with closing(session):
         cluster = read_cluster(context.client, fill.nodes)
         replica = NewReplica(context, session, cluster, fill)
+        # On Kubernetes, ``candidates add`` has this check run first, where the fill itself is going to run.
         if request.only_checks:
             try:
                 replica.check(account)
@@ -80,6 +81,7 @@ def backup_or_source(
         try:
             check(fill)
         except (OperationError, StoreError, OSError) as error:
+            # Only a missing or unreadable backup, or an unreachable archive, is a reason to copy the source.
             if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
                 raise
             fill = replace(fill, donor=read_cluster(context.client).source, listen=None)

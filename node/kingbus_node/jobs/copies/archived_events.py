@@ -31,7 +31,9 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     try:
         found = catalog.entries(max(1, catalog.bisect(is_later, 1, last) - 1))
     except (ObjectError, ColdObjectError):
+        # The object is damaged, cannot be decrypted, or is in cold storage.
         return
+    # The archive has no object with that entry.
     if found is None:
         return
     obj, data = found
@@ -45,6 +47,7 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
             continue
         if header.flags & Flag.FILE_START:
             file_id += 1
+        # Files before `history` are from before the last reset of the log.
         if file_id >= history and at + header.size > start:
             entry, _ = decode(data, at)
             for packet in entry.packets[entry.packets < CONTINUATION].tolist():

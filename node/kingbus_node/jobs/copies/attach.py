@@ -92,8 +92,10 @@ def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | No
             with contextlib.closing(login.connect(node)) as connection:
                 granted = read_grants(connection).global_privileges
         except Refused as error:
+            # The node has answered, and has rejected the login.
             raise OperationError(Message(error), Reason.PRIVILEGES) from error
         except Disconnected as error:
+            # This machine cannot reach that node, though the replica may.
             last_failure = Message(error)
             continue
         if "REPLICATION SLAVE" not in granted:
@@ -123,6 +125,7 @@ def attach(
     channel = ReplicaChannel(session, default=True)
     variables = session.variables()
     # MySQL 8 can keep a list of nodes, and go to the next if one fails. That needs GTIDs.
+    # `at` is given only if the source has no GTIDs.
     has_list = session.dialect.has_source_list and at is None
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
@@ -176,6 +179,7 @@ def _ignore_provider_tables(session: DbaSession, channel: ReplicaChannel) -> Non
     The copy of a provider's server, such as one of Amazon RDS, does not have the exact rows of those tables.
     """
     managed = session.after_changes(lambda: ManagedCopy.read(session))
+    # `managed` is None in a dry run, and for the copy of a server that is not a provider's.
     if managed is not None and managed.ignored:
         channel.ignore_provider_tables(managed.ignored)
         lines = " and ".join(f"replicate_wild_ignore_table = {pattern}" for pattern in sorted(managed.ignored))
@@ -231,6 +235,7 @@ def _await_cluster(session: DbaSession, cluster: ClusterView) -> float:
         cluster.refresh()
         await_position(session, cluster.goal(read_position(session)))
         lag = time.monotonic() - started
+        # The server has caught up, or the last round has hardly reduced its lag.
         if lag <= _CURRENT or lag > _GAINING * previous:
             break
         previous = lag
@@ -266,5 +271,6 @@ class _CatchUp(Follower):
             file, offset = status.applied
             self._session.observer.progress(f"Catching up, in {file}", offset, 0)
         elif self._total:
+            # The total is 0 if the server had every transaction from the start.
             done = self._total - self._goal.count_beyond(position)
             self._session.observer.progress("Catching up", done, self._total, "transactions")

@@ -135,6 +135,7 @@ class _BackupSearch(Generic[_Start]):
             try:
                 choice = self._try(backup_id)
             except OperationError as error:
+                # A backup that the caller has named is never replaced with another, and Ctrl-C ends the search.
                 if self._wanted is not None or error.reason is Reason.INTERRUPTED:
                     raise
                 self._remember_refusal(error)
@@ -204,6 +205,7 @@ class _BackupSearch(Generic[_Start]):
 
     def _finish(self, choice: _Choice[_Start], ids: list[str]) -> _Choice[_Start]:
         """Return the backup that was found, or a slightly older clone that is restored sooner."""
+        # A newer backup was passed over already, so no still older one is sought.
         if self._why_older:
             self._session.observer.note_once(self._why_older)
             return choice
@@ -231,8 +233,10 @@ class _BackupSearch(Generic[_Start]):
 
 def _faster_clone(catalog: ArchiveCatalog, store: BackupStore, ids: list[str], dump: Backup) -> Backup | None:
     """Return the clone before a dump, if replaying the binlogs between the two should take less time than its load."""
+    # Only MySQL has clones. A dump has a `position` if its source had no GTIDs, which a clone needs.
     if dump.kind is not BackupKind.DUMP or dump.flavor is not Flavor.MYSQL or dump.position:
         return None
+    # An earlier backup may be pruned, damaged or in cold storage. Then the dump is used.
     with suppress(NoObjectError, ObjectError, ColdObjectError):
         earlier_ids = ids[: ids.index(dump.id)][-_EARLIER:]
         earlier = map(store.get, reversed(earlier_ids))
@@ -251,6 +255,7 @@ def _object_that_reaches(catalog: ArchiveCatalog, backup: Backup) -> ObjectMetad
     """Return the archive's binlog object in which the log reaches a backup's GTIDs, or None if that is unreadable."""
 
     def is_later(state: LogState) -> bool:
+        # GTIDs can recur after a reset of the log, so across a reset only the order of the resets counts.
         if state.metadata.reset_file != backup.history:
             return state.metadata.reset_file > backup.history
         return state.executed is not None and not has_reached(backup.at_least, state.executed)
@@ -319,10 +324,12 @@ def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Lo
     try:
         obstacle = clone_obstacle(stored, session)
     except KeysError:
+        # The encryption keys are missing or wrong, which is no fault of this backup.
         raise
     except ColdObjectError as error:
         raise ColdBackupError(backup.id, error) from error
     except ObjectError as error:
+        # The clone's first part is damaged, or has the format of a later release.
         raise _UnfitCloneError(f"backup {backup.id} cannot be used", Reason.BACKUP, cause=error) from error
     if obstacle:
         raise _UnfitCloneError(f"backup {backup.id} cannot be cloned", Reason.SETTINGS, cause=obstacle)
@@ -363,6 +370,7 @@ def _read_fingerprints(store: BackupStore, backup: Backup) -> Fingerprints | Non
     try:
         return store.read_fingerprints(backup)
     except KeysError:
+        # The encryption keys are missing or wrong, so the fingerprints may be intact.
         raise
     except ObjectError as error:
         advice = (

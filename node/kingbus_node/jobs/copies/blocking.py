@@ -127,6 +127,7 @@ class DumpGuard(Background):
         pause = _INTERVAL
         while not self._stopping.wait(pause):
             pause = _INTERVAL
+            # The dump holds no table at the moment, so it cannot block anybody.
             if not any(held.current or held.kept for held in self._sessions):
                 self._since = {}
                 continue
@@ -138,6 +139,7 @@ class DumpGuard(Background):
                     pause = max(_INTERVAL, min((time.monotonic() - began) * _REST, self._limit))
             except ServerError:
                 self._disconnect()  # the next turn connects again
+            # A dump on one connection has to be sparing with connections, so its guard connects only for each check.
             if not self._stays_connected:
                 self._disconnect()
         self._disconnect()
@@ -159,6 +161,7 @@ class DumpGuard(Background):
         blocked = _find_blocked(server, tables & self._since.keys()) or _find_blocked(server, tables)
         earlier = self._since
         self._since = {table: earlier.get(table, began) for table in blocked}
+        # A table counts only if the previous check has found it blocked too.
         for table in earlier.keys() & blocked:
             limit = self._limit * self._kept_share if table in kept else self._limit
             if time.monotonic() - earlier[table] >= limit:
@@ -218,8 +221,10 @@ def _find_blocked(server: Queries, tables: Collection[str]) -> list[str]:
         try:
             server.query(" UNION ALL ".join(f"(SELECT 1 FROM {table} LIMIT 0)" for table in batch))
         except QueryError as error:
+            # The error does not say which table has caused it, so each is tried alone.
             if len(batch) > 1:
                 blocked += [table for table in batch if _find_blocked(server, [table])]
             elif error.code == ER.LOCK_WAIT_TIMEOUT:
+                # Any other error, as for a table that was dropped, does not show a waiting session.
                 blocked += batch
     return blocked

@@ -213,10 +213,12 @@ def clone(
             mark = journal.mark_restart(command)
             restarts_by_itself = _copy_live(donor, recipient, mark, max_blocking_time)
     except (QueryError, Refused) as error:
+        # The recipient has failed a statement, such as CLONE INSTANCE itself.
         name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
         raise CloneFailedError(f"{recipient.address} cannot clone {name}", Reason.LOAD, cause=error) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
+    # MySQL restarts itself only under a supervisor that it knows of, such as mysqld_safe.
     if not restarts_by_itself:
         recipient.observer.note(f"{recipient.address} shuts down. Start it, unless Kubernetes or systemd does.")
     seconds = _RESTART_WAIT if restarts_by_itself or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
@@ -242,6 +244,7 @@ def stored_report(backup_id: str) -> FillReport:
 
 def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) -> None:
     """Give a clone back its `own` parts, if they are known, and name them in the `report`. Raises ServerError."""
+    # `own` is None if an earlier run has made the clone, which deleted the journal that had those parts.
     if own is not None:
         report.kept_extensions = recipient.after_changes(lambda: install_again(recipient, own.extensions)) or []
         kept = recipient.after_changes(lambda: put_back_accounts(recipient, own.accounts)) or []
@@ -270,6 +273,7 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
             try:
                 return _copy(recipient, donor.address, donor.user, donor.password, "required")
             except (QueryError, Refused):
+                # If this process has ended the clone, as for a damaged backup, its own error says more.
                 donor.check()
                 raise
 
@@ -302,6 +306,7 @@ def _try_connection(recipient: DbaSession, donor: CloneDonor) -> None:
     try:
         _copy(recipient, donor.address, donor.user, "connection test", "required")
     except QueryError as error:
+        # "Access denied" is the expected answer, and proves that the recipient has reached this process.
         if not _ACCESS_DENIED.search(error.text):
             raise CloneFailedError(
                 f"{recipient.address} cannot clone from this command at {donor.address}",
@@ -355,6 +360,7 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
             while not wait([copy], _POLL_INTERVAL).done:
                 recipient.tick()
                 done, total, copies_pages = (int(number or 0) for number in recipient.query(_PROGRESS)[0])
+                # Only the clone of a running server has a guard. A backup's blocks nobody.
                 if guard is not None:
                     with contextlib.suppress(ServerError):  # the clone itself reports a lost donor
                         guard.check(copies_pages=bool(copies_pages))
@@ -363,6 +369,7 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
         except ServerError:
             pass  # it is shutting down. The clone's own result tells why
         except BaseException:
+            # Ctrl-C or the guard has ended the wait. The server would go on cloning, so kill that connection.
             with contextlib.suppress(ServerError):
                 end_earlier_load(recipient, recipient.keep_alive)
             raise
@@ -385,8 +392,10 @@ def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
         try:
             recipient.reconnect(login)
         except Disconnected:
+            # The server is not up yet.
             continue
         except (Refused, OperationError) as error:
+            # The server is up, but the copied accounts refuse the login, or lack a privilege.
             raise OperationError(
                 f"{recipient.address} has restarted with the copy and its accounts",
                 Reason.PRIVILEGES,

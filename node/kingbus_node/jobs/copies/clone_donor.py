@@ -58,6 +58,7 @@ class CloneDonor:
         try:
             self._listener = addresses.listen(listen.host, listen.port, _BACKLOG)
         except OSError as error:
+            # EADDRNOTAVAIL means that --listen names an address of another machine, such as that of a NAT gateway.
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
             self._listener = addresses.listen(local_host, listen.port, _BACKLOG)  # the address is forwarded here
@@ -150,6 +151,7 @@ class CloneDonor:
             except (DisconnectedError, PeerTimeoutError):
                 raise
             except Exception as error:  # noqa: BLE001 - `check` raises it
+                # Keep only the first error. If the recipient has failed first, it reports the cause itself.
                 if not (self._failure or self._recipient_error):
                     is_refusal = isinstance(error, errors.MalformedError)
                     self._failure = OperationError(str(error), Reason.LOAD) if is_refusal else error
@@ -169,6 +171,7 @@ class CloneDonor:
             case Command.EXIT:
                 pass
             case _:
+                # The recipient has tried to add a connection, or to resume after a lost one.
                 raise OperationError("a clone backup is sent on one connection, which cannot be resumed", Reason.LOAD)
 
     def _play(self, channel: ClientChannel) -> None:

@@ -119,6 +119,7 @@ class ClusterView:
         """Return why a server may lack rows that the source has, or None. Raises ServerError."""
         self.refresh()
         identity = read_identity(session).key
+        # The source is the measure for all others, so it cannot lack its own rows.
         return None if identity == self.source_identity.key else find_doubt(self.state.metadata, identity)
 
     def refuse_doubted_source(self, session: DbaSession) -> None:
@@ -171,9 +172,11 @@ class ClusterView:
             return {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
         mode = self.state.metadata.gtid_mode
         source = stored_variables(self.state.metadata)
+        # From here on, the copy goes by position, because the source had no GTIDs when it was taken.
         if mode == GTIDS_ON:  # its next transactions may still be from before the change
             mode = "ON_PERMISSIVE"
         elif mode == "OFF" and not has_reached(position, self.executed):
+            # The log has GTIDs that the copy lacks, and with gtid_mode=OFF it would refuse those transactions.
             mode = "OFF_PERMISSIVE"
         enforces = source is not None and source.global_values.get("enforce_gtid_consistency") in ("ON", True)
         return {"enforce_gtid_consistency": "ON" if enforces else "OFF", "gtid_mode": mode}
@@ -188,6 +191,7 @@ class ClusterView:
             return False  # the nodes no longer have that file
         position = with_abandoned(position, self.state)
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
+        # The source has marked these GTIDs as executed without logging them, as when it loaded a dump.
         if self.state.unlogged:
             gone.append(self.state.unlogged.beyond(self.executed))
         return all(has_reached(position, self.required(gtids, position)) for gtids in gone if gtids)
@@ -205,10 +209,12 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises OperationError and AdminError."""
     for _ in polling(_FIRST_BINLOG_WAIT, _POLL_INTERVAL):
         status = client.status()
+        # The node that has answered says that its view may be out of date.
         if client.stale:
             raise OperationError(client.stale, advice="Try again, or name another node with --admin")
         serving = client.serving()
         state = log_state(serving)
+        # It is None until the cluster has read its first binlog from the source.
         if state.executed is not None:
             return ClusterView(
                 nodes=nodes or [Address.parse(node) for node in serving.nodes],
@@ -223,6 +229,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
                 api=client,
                 managed=_managed_servers(client, status),
             )
+        # The cluster is not going to connect to its source, so waiting would not help.
         if status.source.state in ("refused", "stopped"):
             break
     raise OperationError("the cluster has no binlogs yet", advice=Message("see ", suggest("status")))

@@ -29,6 +29,7 @@ class ApiBinlogs:
         try:
             found = self._client.find_gtid(gtid)
         except AccessDeniedError:
+            # This kind of RefusedError is about the admin token, and says nothing about the transaction.
             raise
         except RefusedError:
             return None
@@ -51,6 +52,7 @@ class ApiBinlogs:
             with self._client.download_binlog(*position) as read:
                 header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)
         except AccessDeniedError:
+            # This kind of RefusedError is about the admin token, and says nothing about the file.
             raise
         except RefusedError:
             return None

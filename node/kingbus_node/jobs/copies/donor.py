@@ -55,6 +55,7 @@ def check_donor(
         )
     _refuse_doubtful_data(donor, cluster)
     gtids = read_data_position(donor)
+    # The source has no GTIDs, and only its own binlog positions mean anything in the cluster.
     if earlier.metadata.by_position:
         refuse_unless_source(name, identity, earlier)
         anchor = read_anchor(donor.login, name, read_binlog_end(donor), earlier)
@@ -101,6 +102,7 @@ def check_gtids(server: DbaSession, cluster: ClusterView, gtids: ExecutedSet) ->
             Reason.POSITION,
         )
     history = check_history(cluster.binlogs.read_from_gtid, cluster.state, server.login, name)
+    # Only on MariaDB can the history stay unproven. A server without GTIDs has nothing to prove.
     if history is History.UNPROVEN and gtids:
         server.observer.note(describe_unproven(name))
     return history
@@ -154,6 +156,7 @@ class StreamedDump:
         earlier = self._cluster.state
         anchor = None
         with self._dump as dump:
+            # The dump has a binlog position only if the source has no GTIDs.
             if dump.position is not None:
                 anchor = read_anchor(donor.login, donor.address, dump.position, earlier)
             yield from dump.chunks(_CHUNK)

@@ -145,6 +145,7 @@ class Dump:
 
     def __enter__(self) -> Self:
         obstacle = self._open_with_most_connections()
+        # The server refuses the global read lock, and read locks on its tables have not made its writes pause.
         if obstacle is _Obstacle.BUSY and self._write_locks_may_help:
             self._write_locks = True
             self.warnings = []
@@ -171,6 +172,7 @@ class Dump:
                 count = 1  # fewer snapshots fit into a shorter pause
                 why = "its commits did not pause for long enough"
             except Disconnected as error:
+                # Fewer connections help only against max_connections, or a limit of the account.
                 if error.code not in _TOO_MANY or count == 1:
                     raise
                 count //= 2
@@ -221,11 +223,13 @@ class Dump:
             self._guard.check()  # the statement that it let through may have spoilt the dump since
             raise
         except (OperationError, QueryError):
+            # A statement has failed. If the guard has killed the dump, report that instead.
             self._guard.check()
             self._readers.close()  # their locks could keep the check waiting behind DDL
             self._check_unchanged(set(), is_last=True)  # DDL is the usual cause, and the better message
             raise
         except ServerError:
+            # The connection is lost, which is also what the guard's KILL looks like.
             self._guard.check()
             raise
         self._check_unchanged(set(), is_last=True)
@@ -264,6 +268,7 @@ class Dump:
         checked = time.monotonic()
         for piece in pieces():
             self._guard.check()
+            # This raises the error of the thread that takes the fingerprints, if it has had one.
             if self._fingerprinting.done():
                 self._fingerprinting.result()
             if time.monotonic() - checked >= _WATCH_INTERVAL:
@@ -297,6 +302,7 @@ class Dump:
             return connection
 
         with contextlib.closing(self._connect()) as connection:
+            # The server has committed nothing since the snapshot, as on a stopped replica.
             if not self._has_moved(connection):
                 self._watch.finished = finished
                 return
@@ -364,6 +370,7 @@ class Dump:
         try:
             connection.query("FLUSH LOCAL TABLES WITH READ LOCK")
         except (QueryError, Refused) as error:
+            # The account lacks RELOAD, or a provider such as Amazon RDS refuses the global read lock.
             if error.code in _DENIED:
                 return False
             if error.code != ER.LOCK_WAIT_TIMEOUT:

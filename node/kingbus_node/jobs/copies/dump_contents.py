@@ -28,6 +28,7 @@ class DumpContents:
         self._dump = dump
         self._outline = stored or DumpOutline()
         self._can_skip = stored is not None and dump.parts is not None
+        # Only a backup of Kingbus has a stored outline, and one in a later format counts as none.
         if stored is None:
             for _ in self._outline.collect(dump.chunks()):
                 tick()
@@ -63,6 +64,7 @@ class DumpContents:
             return (entry for entry in found if not is_skipped(entry))
 
         skipped = [range(entry.start, entry.end) for entry in self._outline.entries() if is_skipped(entry)]
+        # With a stored outline, only the needed parts of a backup are downloaded. Any other dump is read whole.
         if skipped and self._can_skip:
             dump = self._assemble(entries)
         else:

@@ -27,6 +27,7 @@ def split_table(session: DumpSession, table: Table, row_length: str, size: int) 
     definition = table.definition
     may_split = size and definition.engine == "innodb" and not definition.is_versioned
     key = ChunkKey.of(definition) if may_split else None
+    # Without a primary key that suits ranges, one connection reads the whole table.
     if key is None or key.index != "PRIMARY":
         yield ""
         return
@@ -62,6 +63,7 @@ def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, 
             else:
                 bounds = select(key.selected, after, rows - 1)
                 last = next((bound for bound in bounds if all(map(_is_plain, columns, bound))), None)
+                # The table ends here, or has no further key that is safe as a bound. The rest is one range.
                 if last is None or last == after:
                     return
                 if after and is_number and int(after[0]) < int(last[0]) < _FAR_FROM_OVERFLOW:

@@ -123,6 +123,7 @@ class DumpWatch:
 
         If the binlog turns out to be unreadable, stop using it, so that the counts of DDL decide from then on.
         """
+        # The binlog is not used: it is off, has filters, or cannot be read.
         if self._position is None:
             return None
         problem = "it cannot be read"
@@ -141,6 +142,7 @@ class DumpWatch:
                             return change
             except (ServerError, BinlogError) as error:
                 problem = str(error) or problem
+                # Only a lost connection is worth another try.
                 if not isinstance(error, Disconnected):
                     break
                 if not is_last:  # a later check reads the same part again

@@ -149,6 +149,7 @@ def replace_data(
     if has_whole_load(session, dump, accept_differences=accept_differences):
         _keep_earlier_load(session, report)
     else:
+        # `only` is given by a restore of single tables, and `keep_login` by a restore into a scratch server.
         own = None if only else OwnParts.remember(session, record.command, users, keep_login=keep_login)
         kept, rest = _split_off_loaded_tables(session, dump, expected, only)
         with _noting_failure(session, dump):
@@ -158,8 +159,10 @@ def replace_data(
         session.run(report.statement())
         if expected is None and not why_unreadable:  # a streamed dump has its fingerprints only now
             expected = dump.fingerprints()
+    # A restore sets this if it loads only some tables, or a dump file that has only a part of its server.
     if lacks_data:
         set_mark(session, Mark.DIFFERS)
+    # Otherwise an earlier run has compared this load, and its differences have just been accepted.
     if report.proof is Proof.LOADED:
         _prove_load(
             session, dump, report, expected, why_unreadable, only or everything, accept_differences=accept_differences
@@ -168,6 +171,7 @@ def replace_data(
     record.phase = Phase.LOADED
     session.run(report.statement(), record.statement())
     managed = session.after_changes(lambda: ManagedCopy.read(session)) or ManagedCopy()
+    # A dump of single tables brings no accounts and no system tables.
     if not only:
         for warning in (*managed.notes(), *account_warnings(session, dump.version)):
             session.observer.note(warning)
@@ -259,6 +263,7 @@ def _split_off_loaded_tables(
     session: DbaSession, dump: SqlDump, expected: Fingerprints | None, only: Scope | None
 ) -> tuple[Collection[ObjectName], SqlDump]:
     """Return the tables that an interrupted load has completed, and the dump of all else."""
+    # Without fingerprints, nothing can show that a table is complete.
     if expected is None or not has_partial_load(session, dump):
         return (), dump
     expected = expected.within(only or everything)
@@ -266,6 +271,7 @@ def _split_off_loaded_tables(
         kept = find_whole_tables(session, expected)
         rest = DumpContents(dump, session.tick).without(kept, only) if kept else dump
     except (QueryError, Refused, OperationError) as error:
+        # A failed query, or a dump that cannot be taken apart by tables, only means that all is loaded again.
         if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
             raise
         session.observer.note(Message("The interrupted load cannot continue, so it starts again: ", error, "."))

@@ -66,6 +66,7 @@ class Follower(ABC):
         last_seen = None
         for _ in polling(math.inf, _poll_interval, self._session.tick):
             status, position = self._observe(goal)
+            # The status is None if the channel does not exist, as after RESET REPLICA ALL.
             is_working = status is not None and status.is_working
             if has_reached(position, goal) and (is_working or not connected):
                 return
@@ -145,4 +146,5 @@ def _has_stopped(status: ChannelStatus, *, receiver_ends: bool) -> bool:
         return True
     if status.receiving:
         return False
+    # A restore on MariaDB sets `receiver_ends`, because it starts the channel with an UNTIL position.
     return not receiver_ends or bool(status.receiver_error[0])

@@ -56,6 +56,7 @@ class Histograms:
                 with contextlib.suppress(ServerError):  # the next run will do it
                     session.run(restore)
                 raise
+        # This session writes no binlog, so a new GTID is from a client that wrote while read_only was off.
         if read_position(session) != before:
             raise OperationError(
                 f"a client has written to {session.address}. Keep all clients away, and run this again", Reason.IN_USE

@@ -60,6 +60,7 @@ def check_history(read_log: ReadLog, state: LogState, login: Login, address: Add
     The caller compares the GTIDs themselves. Raises ServerError.
     """
     log = state.executed
+    # The log is MySQL's, whose GTIDs are proof enough.
     if not isinstance(log, MariadbState):
         return History.PROVEN
     with closing(login.connect(address)) as connection:
@@ -143,6 +144,7 @@ def _matches_log(address: Address, sample: dict[MariadbGtid, Outline], read_log:
                 is_proven = is_proven or bool(agrees)
                 if not sample:
                     break
+        # The log may lack that transaction. Without this, the loop would never end.
         sample.pop(first, None)
     return is_proven
 

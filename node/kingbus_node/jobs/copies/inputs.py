@@ -56,6 +56,7 @@ def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOp
     url = context.client.archive().url
     own = context.cluster.archive_config()
     is_directory = url is not None and url.startswith("file://")
+    # `own` is the archive's configuration in the cluster's files on this machine, if there are any.
     if own is not None and own.archive.url is not None:
         # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
         prefers_nodes_directory = is_directory and own.archive.url != url

@@ -65,6 +65,7 @@ def record_databases(session: DbaSession, foreign: Sequence[TableName] = ()) -> 
 
 def record_objects(session: DbaSession) -> None:
     """Complete the inventory of `record_databases`, once nothing creates objects any more."""
+    # There is none if the load has met a part of the dump that it did not understand.
     if (begun := Inventory.read(session)) is not None and begun.objects is None:
         databases = list_databases(session)
         _save(session, Inventory(databases, sorted(_list_objects(session, databases).difference(begun.foreign))))

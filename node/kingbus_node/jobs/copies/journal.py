@@ -133,6 +133,7 @@ def read_attachment(session: DbaSession, kind: Attachment, parse: Callable[[Any]
 def unfinished_command(session: DbaSession) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)
+    # A clone deletes the journal, and then only the persisted setting of `mark_restart` names the command.
     return restart_mark(session) if values is None else Command(values["command"])
 
 

@@ -104,6 +104,7 @@ def load_dump(
                 load.finish()
     finally:
         further.close()
+        # After a failure, the further connections may still be running statements on the server.
         if further.count:
             with contextlib.suppress(ServerError):  # the next run will do it
                 _end_holders(session, locks, session.keep_alive)

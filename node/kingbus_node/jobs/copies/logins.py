@@ -38,6 +38,7 @@ def log_in(logins: Sequence[Login], server: Address, observer: Observer, option:
         try:
             return DbaSession(login, server, observer, job=job)
         except Refused as error:
+            # The next login is tried only if the server does not accept this user and password.
             if error.code not in UNKNOWN_LOGIN:
                 raise
             refusals.append(error)

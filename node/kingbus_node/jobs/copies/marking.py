@@ -70,6 +70,7 @@ def describe_mark(server: Queries, mark: Mark) -> str:
 
 def refuse_if_marked(server: Queries, address: Address) -> None:
     """Raise OperationError for a server that must not be copied because of a mark."""
+    # ``source drain`` has prepared the server for a shutdown.
     if read_drained(server):
         text = f"{address} is drained, and may stop at any moment. Use another server, or restart it first"
         raise OperationError(text, Reason.IN_USE)

@@ -84,6 +84,7 @@ def put_back_accounts(
     They take effect with the copy's own. The `administrator` is also written if the copy's has other privileges.
     """
     kept = [account for account in accounts if not _has_same_login(server, account)]
+    # It is given for the copy of a cloud provider's server, whose accounts may include no administrator.
     if administrator is not None and administrator not in kept and not _is_in_tables(server, administrator):
         kept.append(administrator)
     if kept:

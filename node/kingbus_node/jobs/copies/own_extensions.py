@@ -66,6 +66,7 @@ def register_again(session: DbaSession, own: Extensions) -> list[str]:
     copied = read_extensions(session)
     added = copied.beyond(own)
     statements = []
+    # If the server has none of its own, the dump's table stays as it is.
     if own.plugins:
         plugins = ({**own.plugins, **added.plugins}).items()
         statements += _replace_rows("mysql.plugin", (f"{quote(name)}, {quote(library)}" for name, library in plugins))

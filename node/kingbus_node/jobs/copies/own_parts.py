@@ -31,11 +31,13 @@ class OwnParts:
         the parts too. Raises ServerError and OperationError.
         """
         saved = journal.read_attachment(session, Attachment.OWN_PARTS, lambda values: decode(cls, values))
+        # An earlier run has saved them, and its load may have replaced the accounts since.
         if isinstance(saved, cls):
             return saved
         has_copy = command is journal.Command.REBUILD
         accounts = read_own_accounts(session, {session.login.user, *users}, has_copy=has_copy)
         login = read_login_account(session)
+        # A restore into a scratch server sets this, so that the next run can log in with the same account.
         if keep_login:
             accounts.append(login)
         parts = cls(accounts, read_extensions(session), login)

@@ -82,6 +82,7 @@ def _position_in_cluster(session: DbaSession, cluster: ClusterView, given: str |
     known = read_gtids(session) if given is None else position  # MariaDB's position may name only an errant GTID
     if position and compare(known, cluster.state).shares_history():
         return position
+    # Only MariaDB has one: gtid_slave_pos.
     if session.dialect.has_separate_position:
         remedy = "After mariadb-backup, give --gtid-position"
     else:

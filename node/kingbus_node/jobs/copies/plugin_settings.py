@@ -88,6 +88,7 @@ def install_without_settings(session: DbaSession, statements: Sequence[str], pre
     """
     running = session.variables()
     settings = _read_record(session) | _read_reapplied(session, prefixes)
+    # No variable of a plugin is persisted, so the installation cannot hang.
     if not settings:
         run_while_read_only(session, *statements)
         return
@@ -107,9 +108,11 @@ def install_without_settings(session: DbaSession, statements: Sequence[str], pre
             *(_set("GLOBAL", name, settings[name]) for name in new),
         )
     except (QueryError, Refused):
+        # The batch has stopped at a failed statement, perhaps while the settings were set aside.
         restore_settings(session)
         raise
     except Disconnected:
+        # Nothing can be restored without a connection. The next command does it, from the record.
         session.observer.note(
             f"Warning: {session.address} may lack its persisted {', '.join(settings)} until you run this command again."
         )

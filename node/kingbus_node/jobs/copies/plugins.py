@@ -57,6 +57,7 @@ def install_risk(session: DbaSession, plugin: Plugin) -> Text:
         f"{session.address} could hang if a client connects while it installs the plugin {plugin.name}, because "
         f'{obstacle}. Add the line "plugin-load-add = {plugin.library}" to [mysqld] in its my.cnf, and restart it'
     )
+    # ``source install-plugin`` knows only the clone and semi-sync plugins.
     if plugin not in _ARGUMENTS:
         return text
     command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
@@ -74,6 +75,7 @@ def install_plugin(session: DbaSession, plugin: Plugin, *, accepts_risk: bool = 
         if not risk:
             install_without_settings(session, statements, [plugin.variable_prefix])
         elif accepts_risk:
+            # The user has given --accept-hang-risk to ``source install-plugin``.
             run_while_read_only(session, *statements)
         else:
             raise OperationError(risk, Reason.PLUGIN)
@@ -125,6 +127,7 @@ def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, 
     """Make a copied mysql.plugin name the semi-sync plugin that the server has `loaded`. If it has none, load the one
     that is named there, or that `is_needed`. `copy`: the server on which to read the copied table.
     """
+    # Before MySQL 8.0.26, the plugin has only one name, and MariaDB has semi-sync built in.
     if not session.dialect.has_two_semi_sync_plugins:
         return
     restore_settings(session)
@@ -133,6 +136,7 @@ def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, 
     if loaded is not None:
         session.run(forget, _register(_SEMI_SYNC[loaded]))
     elif is_needed or copy.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
+        # It is needed if the cluster has failover.
         session.run(forget)
         install_or_register(session, SEMI_SYNC)
 

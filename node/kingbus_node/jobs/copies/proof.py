@@ -51,6 +51,7 @@ def compare_load(
     try:
         result = _compare(session, expected, scope, hidden.keys(), report.kept_accounts)
     except (QueryError, Refused) as error:
+        # The server has refused a query or a login of the comparison. That says nothing about the data.
         if not accept_differences:
             raise OperationError(
                 f"cannot compare {session.address} with {report.origin}",
@@ -67,6 +68,7 @@ def compare_load(
     lacking = {hidden[name.kind] for name in expected.objects if name.kind in hidden}
     for privilege in sorted(lacking):
         report.remarks.append(f"The objects that need {privilege} were not compared: {session.login.user} lacks it.")
+    # So far, these are only the objects and rows that the server has refused during the load.
     if report.differences:
         report.differences = _without_equal_routines(report.differences, expected, scope, result)
     conclude(session, report, result.differences, accept_differences=accept_differences)
@@ -157,6 +159,7 @@ def compare_with_donor(
             clone, Endpoint(login, source), session.observer, against=against, on_wait=session.keep_alive
         )
     except (OperationError, ServerError) as error:
+        # After Ctrl-C the report stays as it is, so that the next run compares again.
         if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
             raise
         leave_unproven(session, report, str(error))

@@ -41,10 +41,12 @@ def read_before_deleting(
     Raises OperationError, ServerError and StoreError.
     """
     is_begun = earlier is not None and earlier.phase is Phase.LOADING and earlier.backup == copy.name
+    # A dump file or a streamed dump is no backup. In the other two cases, the server has no data to lose.
     if copy.backup is None or is_begun or is_empty(session):
         return
     observer.step(f"Read all of backup {copy.name}, before anything is deleted")
     stored = as_dump(copy.store, copy.backup) if isinstance(copy, StoredClone) else copy
+    # This raises OperationError if they are damaged. With --accept-differences, the load does without them.
     if not accept_differences:
         stored.fingerprints()
     done = 0
@@ -56,6 +58,7 @@ def read_before_deleting(
 
 def is_beyond(position: Position, history: int, state: LogState) -> bool:
     """Return whether the log at `state` has more than a copy at `position`. For `history`, see `Backup.history`."""
+    # GTIDs can recur after a reset of the log, so across a reset only the order of the resets counts.
     if state.metadata.reset_file != history:
         return state.metadata.reset_file > history
     if isinstance(position, FilePosition):
@@ -112,6 +115,7 @@ def own_manifests(survey: ColdSurvey, ids: Iterable[str]) -> Iterator[Backup]:
         try:
             backup = store.get(backup_id)
         except (NoObjectError, ObjectError, ColdObjectError):
+            # The manifest was pruned meanwhile, is damaged, or is in cold storage.
             continue
         if any(part.name == backup.archive for part in catalog.parts):
             yield backup
@@ -125,6 +129,7 @@ def _entry_before(survey: ColdSurvey, backup: Backup) -> int:
     """
     ids = BackupStore(survey.catalog.bucket, survey.catalog.keys).ids()
     for earlier in own_manifests(survey, (key for key in reversed(ids) if key < backup.id)):
+        # Only a backup that was ahead of the archive records where the archive was at its time.
         if earlier.ahead_from and earlier.finished < backup.started - _FILE_SECONDS:
             return earlier.ahead_from
     return 1

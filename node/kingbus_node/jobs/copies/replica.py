@@ -135,6 +135,7 @@ class NewReplica:
             self._set_up_applier()
             attach(session, cluster, account, start)
             self.lag = catch_up(session, cluster)
+            # The data is a physical copy that the user has put there, such as a volume snapshot.
             if plan.record.keeps_data:
                 self._observer.step(f"Compare {session.address} with {cluster.source}")
                 session.after_changes(self._compare_physical_copy)
@@ -342,6 +343,7 @@ class NewReplica:
             if isinstance(plan, DumpPlan):
                 temporary = loading_settings(session.variables(), self._source_variables)
             change_settings(session, record, temporary)
+            # An earlier run's clone shows only by its mark. This run's sets none if the server cannot persist settings.
             if journal.restart_mark(session) or _follows_clone(plan):
                 self._remove_restart_mark(plan, own_settings)
             match plan:
@@ -447,10 +449,12 @@ class NewReplica:
     def _forget_filtered(self) -> None:
         """Tell the cluster if a server that lacked rows has got a full copy. Call it before that replicates again."""
         filtered = self._cluster.find_filtered(self._session)
+        # The cluster's log lists the server as filtered, from before it got this copy.
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(filtered.replica))
         elif self._cluster.find_doubt(self._session):
+            # The same request also removes the cluster's record that the server's old data may have lacked rows.
             self._observer.step(f"Tell the cluster that {self._session.address} has a new copy of the data")
             replica = replica_id(read_identity(self._session).key)
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(replica))
@@ -477,6 +481,7 @@ class NewReplica:
     def _start_position(self, plan: FinalPlan) -> FilePosition | None:
         """Return the position from which the filled server is to replicate, or None if it goes by GTID."""
         session = self._session
+        # The journal has a binlog position only if the source has no GTIDs.
         if not plan.record.position:
             return None
         if isinstance(plan, DumpPlan):

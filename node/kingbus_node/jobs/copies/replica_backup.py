@@ -67,6 +67,7 @@ class ReplicaBackups:
             require_thawed_for_replica(cold, error.backup_id, cluster.client)  # which names the objects to thaw
             raise
         reads_parts = self._reads_parts()
+        # The search passes over cold objects without an error, and the load may need some of those.
         if has_met_cold(catalog.bucket) or (reads_parts and cold.has_cold(part_names(backup))):
             require_thawed_for_replica(cold, backup.id, cluster.client)
         stack.enter_context(outlasting_outages(catalog.bucket, session.tick))
@@ -91,6 +92,7 @@ class ReplicaBackups:
         try:
             read_before_deleting(session, self._context.observer, copy, earlier, accept_differences=accepts)
         except OperationError as error:
+            # An ObjectError is the cause if a part of the backup, or its fingerprints, are damaged.
             if not isinstance(error.__cause__, ObjectError):
                 raise
             advice = (
@@ -136,6 +138,7 @@ class ReplicaBackups:
             return "is from another cluster, or from before this one's log was reset"
         if beyond := compare(backup.at_most, state).errant():
             return f"has {beyond}, which the cluster lacks"
+        # The user may still choose such a backup with --backup.
         if self._options.backup is None and is_of_differing_server(backup, state):
             return f"was taken of {backup.server}, which differs from the source"
         return ""

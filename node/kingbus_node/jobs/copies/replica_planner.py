@@ -108,6 +108,7 @@ class _Planner:
             )
 
         if earlier is None:
+            # A server that is rebuilt keeps its server_uuid, which the cluster may know as a source's or a replica's.
             if self._purpose is not Purpose.REBUILD:
                 refuse_taken_uuid(session, variables, self._cluster)
         elif self._can_continue(earlier):
@@ -218,6 +219,7 @@ class _Planner:
         if earlier.keeps_data:  # it was a physical copy, and the user has emptied it since
             return False
         at = self._resume_position(earlier)
+        # The copy is incomplete or unproven. The new plan's load may still keep its finished tables.
         if earlier.phase is Phase.LOADING:
             return False
         if not self._options.accept_differences and FillReport.read(session).proof is Proof.DIFFERS:
@@ -226,6 +228,7 @@ class _Planner:
             return False
         if not self._is_wanted(earlier):
             return False
+        # It has replicated as a user with a table filter, so it may lack rows.
         if earlier.phase is Phase.REPLAYING and cluster.find_filtered(session):
             return False
         return (

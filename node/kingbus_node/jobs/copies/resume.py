@@ -27,13 +27,16 @@ def resume_position(session: DbaSession, channel: ReplicaChannel, record: FillJo
     """Return the position of the server's data, or None if it must be filled again. That is final only once the channel
     has been stopped. Raises ServerError.
     """
+    # The copy goes by GTID, or has not been made ready to replicate, or the server has restarted since.
     if not record.position or record.phase is not Phase.REPLAYING or record.boot != _boot_time(session):
         return None
     status = channel.status()
+    # The channel is gone, has stopped at an error, or has no position yet.
     if status is None or status.applier_error[0] or not status.applied[0]:
         return None
     applied = FilePosition(*status.applied)
     workers = channel.worker_positions()
+    # The server has parallel workers, and does not tell where they are.
     if workers is None:
         return None
     if status.applying:  # the workers may be ahead for now, and stopping the channel closes those gaps

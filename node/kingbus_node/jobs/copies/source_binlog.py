@@ -91,6 +91,7 @@ def check_archive_end(catalog: ArchiveCatalog, end: LogState, login: Login, addr
 
 def has_event(login: Login, address: Address, at_source: FilePosition, event: bytes) -> bool:
     """Return whether a server's binlog has `event` at a position. Raises OperationError and ServerError."""
+    # The first event is the FORMAT_DESCRIPTION, which a server does not always send with the same bytes.
     if at_source.offset == FIRST_POSITION:
         return any(is_same_format(found, event) for found in _first_events(login, address, at_source, 1))
     return _first_events(login, address, at_source, 2)[1:] == [event]
@@ -102,6 +103,7 @@ def _first_events(login: Login, address: Address, start: FilePosition, count: in
         with short_dump(login.connect(address), start) as dump:
             return [bytes(event) for event, _ in islice(dump.events(), 1, 1 + count)]  # after the artificial ROTATE
     except DumpError as error:
+        # This is error 1236: the server has purged the file, or the file has no event at that position.
         if error.code == ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG:
             return []
         raise OperationError(

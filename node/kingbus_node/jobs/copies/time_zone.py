@@ -69,6 +69,7 @@ def check_replica_time_zone(
     A replica gets the source's very bytes, so unlike a restore, it cannot be given another zone for a statement.
     """
     source = stored_variables(cluster.state.metadata)
+    # `source` is None if the log does not have the source's variables, and then its zone is unknown.
     if source is None or has_system_zone_of(session, source, cluster.state.timestamp):
         return
     events = _events_after(cluster, position, at, session.tick)
@@ -84,6 +85,7 @@ def _events_after(
     cluster: ClusterView, position: ExecutedSet, at: FilePosition | None, tick: Callable[[], None]
 ) -> Iterator[bytes | EventBlock]:
     """Yield the cluster's events from where a copy ends, or from the oldest binlog if that place is not found."""
+    # The copy goes by GTID, so look up where its first missing transactions are.
     if at is None:
         next_starts = [cluster.binlogs.find(gtid) for _, gtid in cluster.executed.first_beyond(position)]
         if not next_starts:  # the copy has every transaction

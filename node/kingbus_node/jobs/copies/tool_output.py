@@ -40,6 +40,7 @@ def tool_output(process: subprocess.Popen[bytes], size: int) -> Iterator[Iterato
     try:
         yield chunks()
     finally:
+        # The caller has stopped reading before the end, as after an error or Ctrl-C.
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)

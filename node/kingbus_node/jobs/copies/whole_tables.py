@@ -42,12 +42,14 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
         except QueryError:  # a crash can leave a table unreadable
             return lambda: None
         findings.compare_definitions(name, stored.definition, table.digests)
+        # The definition differs, or the backup has no sums of the rows, or the engine has no transactions.
         if findings.result().differences or not (stored.chunks and table.has_snapshots):
             return lambda: None
         ranges = [chunk.range for chunk in stored.chunks] if stored.key == table.key_digest else [WHOLE_TABLE]
         sums = [*map(table.start, ranges)]
 
         def finish() -> None:
+            # A table that cannot be read does not count as whole, and is loaded again.
             with contextlib.suppress(QueryError):
                 if RowSum.total([*map(table.wait, sums)]) == stored.total:
                     whole.add(name)

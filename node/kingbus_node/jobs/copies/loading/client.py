@@ -93,6 +93,8 @@ class ClientProcess:
         self._write(text)
         nudges = 0
         while len(parts := self._printed.split(mark.encode())) < 3:
+            # The client has twice taken another line without answering, so it is reading the question as a string or a
+            # comment.
             if nudges > 1:
                 raise self.failure(
                     f"a quote or a comment before line {self.line} is never closed, so the dump may be truncated or "
@@ -151,8 +153,10 @@ class ClientProcess:
             try:
                 rest = rest[os.write(self._input.fileno(), rest) :]
             except BlockingIOError:
+                # The pipe is full, because the client is busy with an earlier statement.
                 self._wait([self._input])
             except BrokenPipeError:
+                # The client has exited.
                 self._note_end()
 
     def _wait(self, to_write: Sequence[IO[bytes]] = ()) -> bool:
@@ -161,6 +165,7 @@ class ClientProcess:
         if not select.select([self._output], to_write, [], _POLL_INTERVAL)[0]:
             self._read_errors()
             return False
+        # The end of its output means that the client has exited.
         if not (data := os.read(self._output.fileno(), _READ_BYTES)):
             self._note_end()
         self._printed = self._printed[-_READ_BYTES:] + data

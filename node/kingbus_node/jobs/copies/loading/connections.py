@@ -86,6 +86,7 @@ class LoadConnections:
             self._is_closed = True
             self._changed.notify_all()
             is_idle = not self._running
+        # A running statement may take hours, so its thread is not waited for.
         if is_idle:
             for thread in self._threads:
                 thread.join()
@@ -127,6 +128,7 @@ class LoadConnections:
                     self._changed.notify_all()
 
     def _fail(self, job: TableJob, error: Exception) -> None:
+        # Any other exception is passed on unchanged.
         if isinstance(error, ServerError):
             error = OperationError(f"{self._failure}: table {'.'.join(job.table)}", Reason.LOAD, cause=error)
         with self._changed:

@@ -114,6 +114,7 @@ class DumpOutline:
                 try:
                     self._add(piece)
                 except (NotUnderstoodError, RecursionError):
+                    # The outline ends here, but the dump's chunks are still passed on.
                     self.unread_at = self._offset
             self._offset += len(piece.text)
             while passed:

@@ -122,14 +122,17 @@ class ParallelLoad:
         """Give an INSERT to the connections, and return True, unless the client had better run it."""
         if table.size + len(piece.text) < _MIN_ROWS:
             return False
+        # The further connections are opened only when the first large table needs them.
         if self._connect is not None:
             self._await_client()  # which needs its connection more
             self._connect()
             self._connect = None
+        # The server has refused every further connection.
         if not self._connections.count:
             return False
         self._leave_out(piece)
         setup: tuple[bytes, ...] = (self._await_client(), to_bytes(f"USE {quote_name(piece.database)}"))
+        # The table has proved to be large, so drop its plain indexes now, and build them after its rows.
         if table.plan.late_keys and table.keys is None and table.size >= _LATE_KEYS_FROM:
             table.keys = _LateKeys(piece.table, table.plan)
             # With the checks on, the server keeps an index that another table's foreign key needs.
@@ -183,6 +186,7 @@ class _LateKeys:
         self._are_dropped = True
 
     def add(self, run: RunStatement) -> None:
+        # The server has refused to drop them, so they are still there.
         if not self._are_dropped:
             return
         statement = self._alter + b"".join(b"ADD %b, " % definition for _, definition in self._keys)

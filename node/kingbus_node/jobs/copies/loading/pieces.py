@@ -124,6 +124,7 @@ class _PieceReader:
             elif rows and self._left() > MAX_ROWS and not self._has_carriage_returns():
                 yield from self._long_rows()
             elif self._left() > _MAX_STATEMENT or not self._read_more():
+                # No end of the statement was found within the limit, or before the end of the dump.
                 yield DumpPiece(PieceKind.UNREAD, self._data[self._at :])
                 yield from (DumpPiece(PieceKind.UNREAD, chunk) for chunk in self._chunks)
                 return
@@ -162,6 +163,7 @@ class _PieceReader:
         else:
             self._table = unquote(start["table"])
         end = self._find_line_end(self._at + MAX_ROWS)
+        # With Windows line endings, the search for a line that ends in a semicolon would miss the end.
         if not end or self._has_carriage_returns():
             return None
         if start.re is _LONG_VALUE:

@@ -77,6 +77,7 @@ class TableRows:
             raise error
         head = _HEAD.match(sql)
         rows = _split_rows(sql, head.end()) if head else []
+        # The INSERT cannot be taken apart, or each of its rows would fail alike, as in a missing table.
         if head is None or not rows or error.code in _OF_EVERY_ROW:
             self._refusals.add_rows(self.name, sql, error, len(rows) or 1)
             return
@@ -122,6 +123,7 @@ def _plain_definitions(table: CreateTable) -> Iterator[str]:
     """Yield a table's columns with its engine, collations and primary key, and then without. A generated column becomes
     an ordinary one, because row events go by the places of the columns.
     """
+    # Such a table has no rows that a stand-in could keep.
     if table.engine in WITHOUT_OWN_ROWS or table.is_sequence:
         return
     bare = []

@@ -79,6 +79,7 @@ class LoadingClient:
         process = self._process
         kind = piece.kind
         try:
+            # The server has refused this table's definition, and it has no stand-in.
             if kind in _OF_A_TABLE and (piece.database, piece.table) in self._missing:
                 self.skip_lines(piece.text.count(b"\n"))
             elif kind in _ROWS:
@@ -91,6 +92,7 @@ class LoadingClient:
             else:
                 self._run_statements(piece)
         except QueryError as error:
+            # A statement of Kingbus's own has failed, or an INSERT has had an error that is not about its rows.
             raise process.failure_at(ClientError(process.line, error)) from None
 
     def skip_lines(self, count: int) -> None:
@@ -119,12 +121,15 @@ class LoadingClient:
         process.send(piece.text)
         if len(self._insert) < _KEPT_BYTES:
             self._insert += piece.text
+        # This is only a part of a long INSERT, and the next piece continues it.
         if not piece.text.endswith(b";\n"):
             return
         sql, self._insert = self._insert, bytearray()
         self._commit_rows()
         if errors := process.take_errors():
             found = errors[0]
+            # Rows are tried singly only for an INSERT into the table that was defined last, and never for a system
+            # table.
             if table is None or table.name != (piece.database, piece.table) or not sql.startswith(_INSERTS):
                 raise process.failure_at(found)
             table.recover(bytes(sql), found.error, self._execute, partial(self._count_kept, table))
@@ -157,6 +162,7 @@ class LoadingClient:
         if piece.kind is PieceKind.CREATE_TABLE:
             self._table = None if piece.database in SYSTEM_SCHEMAS else TableRows(piece, self._refusals)
             self._stored = 0
+        # Only on MariaDB can a role be the definer of a view or a stored program.
         if self._announces_roles:
             for role in preconditions.defining_roles(piece.text) - self._roles:
                 preconditions.announce_role(self._execute, role, may_grant=self._may_grant)

@@ -164,6 +164,7 @@ class _Comparison:
 
     def _separate_accounts(self, differences: Sequence[Difference]) -> set[Difference]:
         """Return the differences that are expected, because each server gets such accounts separately."""
+        # Without a difference in an account, the grant tables need not be read.
         if not any(difference.name.kind is Kind.ACCOUNT for difference in differences):
             return set()
         separate = SeparateAccounts(side.server.session for side in self._servers.sides)

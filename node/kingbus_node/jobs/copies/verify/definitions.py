@@ -67,6 +67,7 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
             else:
                 yield reading.differences[name]
         pending -= confirmed
+        # However short the patience is, there are two readings, since one alone confirms nothing.
         if earlier is not None and time.monotonic() > deadline:
             for name in sorted(pending):
                 yield Uncompared(name, f"its definition seems to differ, but {servers.source.address} kept running DDL")
@@ -91,6 +92,7 @@ def _read(servers: Servers, names: Collection[ObjectName]) -> _Reading:
                 try:
                     found[name] = Fingerprint(catalog.open(name).digests)
                 except QueryError as error:
+                    # A table that was dropped after the listing just counts as missing on that server.
                     if error.code not in (ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR):
                         errors[name] = str(error)
     expected, actual = sides

@@ -104,6 +104,7 @@ class _ReplicaCheck:
                 )
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
+            # The cluster records only the result of a comparison with its source.
             if cluster is not None and request.against in (None, cluster.source):
                 self._tell_cluster(cluster, verdict.outcome, scope, started)
             verdict.notes[:0] = self._notes
@@ -122,6 +123,7 @@ class _ReplicaCheck:
         try:
             cluster = read_cluster(self._client)
         except (OperationError, NoResponseError):
+            # No node answers, or the cluster has no binlogs yet. Two servers that stand still can do without it.
             if stand_still:
                 return None, other.address
             raise
@@ -182,6 +184,7 @@ class _ReplicaCheck:
         for mark in read_marks(replica):
             tables = marked_tables(replica, mark) if mark is Mark.NOT_COMPARED else []
             covers_tables = bool(tables) and all(ObjectName.of_table(*table) in scope for table in tables)
+            # The session has that job only if `_prepare_marks` has locked the replica to remove its marks.
             if Job.FILL in replica.job and (scope.is_everything or covers_tables):
                 remove_marks(replica, mark)
                 self._notes.append(f"Removed the mark that {replica.address} {mark.reason}.")
@@ -200,6 +203,7 @@ class _ReplicaCheck:
         is_equal = outcome is Outcome.EQUAL and scope.is_everything
         is_conclusive = is_equal or outcome is Outcome.DIFFERENT
         clears = is_equal and self._request.clears_mark
+        # Without failover, and without a doubt to settle, the cluster has no use for the result.
         if is_conclusive and (doubt or cluster.has_failover):
             try:
                 self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)

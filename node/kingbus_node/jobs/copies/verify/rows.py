@@ -158,6 +158,7 @@ class RowCheck:
 
     def _why_give_up(self) -> str:
         """Return why further rounds are not worth their time, or ''."""
+        # Without a lock on the table, each differing row takes several rounds and a lock of its own.
         if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
             return "so many rows differ that the rest was left out"
         if self._lagged > self._servers.patience:
@@ -180,6 +181,7 @@ class RowCheck:
         self._has_snapshots = self._original.has_snapshots and self._copy.has_snapshots
         is_keyed = self._may_use_key and self._original.key == self._copy.key
         key = self._original.key_digest if is_keyed else ""
+        # The key has changed, or can no longer be used, or the survey has not read this table's rows.
         if key != self._key:  # the ranges so far are of another key, so start again
             ranges = _cut(self._original, WHOLE_TABLE, CHUNK_ROWS) if key else [WHOLE_TABLE]
             self._key = key
@@ -302,6 +304,7 @@ class RowCheck:
                 if side.is_source:
                     sums.set_result(self._sum(pieces, None, hold.session))
         except ServerError:
+            # A read in the lock's session has failed, so this round proves nothing.
             return None
         return None if futures.wait(started, hold.deadline - time.monotonic()).not_done else started
 

@@ -123,6 +123,7 @@ class Servers:
     def pause(self, seconds: float) -> None:
         """Give up the snapshots, so that they hold up no DDL, and wait."""
         for side in self.sides:
+            # Beginning a new snapshot ends the old one, and releases its metadata locks.
             if side.keeps_locks:
                 side.snapshot.begin()
         self.tick(seconds)
@@ -205,6 +206,7 @@ class Servers:
             if channel.source.name == self.source.identity.name:
                 return channel.applied.reaches(goal)
             if self._log is not None and channel.source.name == self._log.metadata.cluster_uuid:
+                # The server reads from the cluster, which may have its own name for the source's binlog file.
                 if (served := served_position(goal, self._log)) is None:
                     raise other_history(self.source.address)
                 return channel.applied.reaches(served)

@@ -95,6 +95,7 @@ class Survey:
                 original = originals.open(name)
                 copy = copies.open(name)
             except QueryError:
+                # The table was dropped meanwhile, or cannot be opened. It becomes a suspect, and is read again later.
                 self.unreadable.append(name)
                 self.suspect_rows[name] = SuspectRows()
                 return lambda: None
@@ -114,6 +115,7 @@ class Survey:
             return lambda: None
         self.suspect_rows[original.name] = SuspectRows()  # until it is read
         is_alike = _have_same_columns(original, copy) and original.key_digest == copy.key_digest
+        # Such a table stays a suspect, and `rows` reads it later, if its columns turn out to be the same.
         if not (is_alike and original.has_snapshots and copy.has_snapshots):
             return lambda: None
         started = []
@@ -125,6 +127,7 @@ class Survey:
                 two_before = started[max(0, len(started) - 3)]
                 self._between_chunks(copy, copy_sums[two_before.range], len(started))
         except QueryError:
+            # A read has failed, as after DDL. The table stays a suspect, and is read again later.
             return lambda: None
 
         def finish() -> None:
@@ -132,6 +135,7 @@ class Survey:
                 chunks = original.finish(started)
                 pairs = [Pair(keys, sums, copy.wait(copy_sums.get(keys) or copy.start(keys))) for keys, sums in chunks]
             except QueryError:
+                # Here too, the table stays a suspect.
                 return
             equal_rows = sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
             if unequal := [pair for pair in pairs if pair.expected != pair.actual]:
