@@ -110,7 +110,7 @@ def test_zone_without_a_constant_offset_is_refused_only_for_a_statement_that_use
     monkeypatch.setattr(time_zone, "_CONSTANT_ZONES", set())
     server = tokyo.empty_server()
     assert reason(tokyo.restore, server) is Reason.SETTINGS
-    assert tokyo.restore(server, tokyo.migration, dry_run=True).system_zone is None
+    assert tokyo.restore(server, tokyo.migration, dry_run=True).replay.system_zone is None
 
 
 @pytest.mark.long(but="mariadb-10.11")
