@@ -95,6 +95,7 @@ def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
         if not str(wanted):  # `_copy` takes each GTID out of it, so all have been found
             break
         try:
+            # A file whose GTIDs are unknown has to be read.
             if file.gtids is None or wanted.may_be_in(file.gtids):
                 with closing(binlogs.read(FilePosition(file.name, FIRST_POSITION))) as chunks:
                     count += _copy(chunks, wanted, out)
@@ -139,6 +140,7 @@ def _copy(chunks: Iterable[bytes | EventBlock], wanted: WantedGtids, out: Binary
     has_checksum = False
     is_copying = False
     for event in single_events(chunks):
+        # A large event is copied in chunks, so that it need not fit in memory.
         if isinstance(event, LargeEvent):
             if is_copying:
                 out.writelines(event.reader.chunks(event.size))

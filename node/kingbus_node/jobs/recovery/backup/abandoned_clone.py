@@ -26,6 +26,7 @@ def replace_abandoned_clone(watcher: Queries, donor: Queries) -> None:
     The clone of a running backup or of another tool is left alone, and the server then refuses the new one.
     """
     if not get_lock(watcher, _WATCHER_LOCK, _DISCONNECT_WAIT):
+        # Another backup is running on the server, or the server forbids named locks.
         return
     if abandoned := watcher.value(f"SELECT IS_USED_LOCK('{_DONOR_LOCK}')"):
         with contextlib.suppress(QueryError):  # it has just ended, or belongs to another account

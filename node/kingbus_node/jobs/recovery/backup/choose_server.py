@@ -44,6 +44,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
     if cluster.by_position:
         note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
         return cluster.source, context.login
+    # A replica with `tables` gets the binlogs through a table filter, so it lacks rows.
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
     # A former source keeps that role after it has rejoined, and is a candidate like the others.
     candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role != "source"]
@@ -56,8 +57,10 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
                 _check_replica(session, cluster, server_ids)
             check(address, login)
         except UnverifiedServerError:
+            # Its authentication plugin wants the password itself, and nothing identifies the server.
             note(f"Skipping {address}: it asks for your password, but has not proved its identity. Use --from for it.")
         except (OperationError, ServerError) as error:
+            # After Ctrl-C, stop instead of trying the next server.
             context.observer.check_interrupt()
             note(Message(f"Skipping {address}: ", _as_clause(error), "."))
         else:

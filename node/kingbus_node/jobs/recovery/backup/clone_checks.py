@@ -49,6 +49,7 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
     encrypted = _names(server, "SELECT NAME FROM information_schema.INNODB_TABLESPACES WHERE ENCRYPTION = 'Y'")
     encrypted += [f"the {log} log" for log in ("redo", "undo") if variables[f"innodb_{log}_log_encrypt"] == "ON"]
     needs = {"a connection with TLS": server.tls, "archive.encryption.key_file": archive_is_encrypted}
+    # The donor sends its keys with encrypted data, so both the connection and the archive must protect them.
     if encrypted and (missing := " and ".join(need for need, is_met in needs.items() if not is_met)):
         problems.append(
             f"a clone has the encryption keys of {list_some(encrypted)} in the clear, so it needs {missing}"
@@ -60,6 +61,7 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
 
 def _setting_problems(variables: Mapping[str, str], address: Address) -> Iterator[Text]:
     """Yield each reason why the clone plugin, as it is set up, cannot take a backup."""
+    # The plugin's variables exist only while it is loaded.
     if "clone_buffer_size" not in variables:
         command = suggest("source install-plugin", address, "clone")
         yield Message(

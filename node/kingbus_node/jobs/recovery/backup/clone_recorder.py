@@ -48,6 +48,7 @@ class _Link:
             connection.query(f"SET SESSION net_write_timeout = {2 * MAX_STALL + 1:.0f}, wait_timeout = {_SILENCE}")
             self.id = int(connection.required_value("SELECT CONNECTION_ID()"))
             self.identity = read_identity(connection)
+            # A proxy may lead the two connections to different servers, which `recording` then refuses.
             if watcher is not None and read_identity(watcher) == self.identity:
                 replace_abandoned_clone(watcher, connection)
             connection.execute(clone.COM_CLONE)
@@ -156,6 +157,7 @@ class CloneRecorder:
             try:
                 yield parts()
             except (MySQLError, ServerError) as error:
+                # If the watching thread has killed the clone, report its reason instead of the resulting error.
                 self.check()
                 if isinstance(error, Disconnected):
                     raise self._lost(error) from error
@@ -176,6 +178,7 @@ class CloneRecorder:
                 descriptor = clone.parse_descriptor(bytes(payload), locator)
                 if descriptor.is_encrypted and not encrypted:  # before its key reaches the store
                     raise OperationError(f"a table on {self._address} was encrypted during the clone. Try again")
+                # A descriptor that names no stage leaves the current one.
                 self._stage = descriptor.stage or self._stage
                 if descriptor.ack:  # on a new connection, because one that is idle for hours may be dropped
                     with contextlib.closing(_Link(self._login, self._address)) as side:
@@ -235,6 +238,7 @@ class CloneRecorder:
                 )
             written = _redo_written(server)
             limit = max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
+            # The limit is for the redo log that piles up while the donor sends the changed pages.
             if self._stage is not Stage.PAGES:
                 kept_from = written
             elif written - kept_from > limit:

@@ -126,6 +126,7 @@ def create_backup(
         try:
             return _attempt_backup(context, request, progress)
         except ContentionError as error:
+            # Other work on the server, or a failover, has ended the dump or the clone.
             delay = format_duration(request.retry_delay)
             context.observer.note(Message(f"The backup starts again in {delay}: ", error))
             context.observer.check_interrupt(request.retry_delay)
@@ -171,6 +172,7 @@ def _attempt_backup(
         if not parts.bytes:
             raise OperationError("the command wrote nothing: it must write the backup to its standard output")
         fingerprint_parts = outline_parts = 0
+        # Only a dump has fingerprints of its objects, and an outline that says where each of them is in it.
         if output.dump is not None:
             assert output.dump.fingerprints is not None
             fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
@@ -247,6 +249,7 @@ def _check_server(
         check_copyable(connection, address, by_position=by_position)
         refuse_if_skipped(connection, address, end)
         identity = read_identity(connection)
+        # A command that has not finished may have left any other server than the source with only part of the data.
         if identity.key != source_identity(end) and has_unfinished_work(connection):
             raise OperationError(
                 f"a Kingbus command has not finished on {address}. Use another server", Reason.UNFINISHED
@@ -258,9 +261,11 @@ def _check_server(
     if by_position:
         refuse_unless_source(address, identity, end)
     else:
+        # There is no `client` if the user has named the server with --from, and has named no node.
         known = _with_current_marks(end, client) if client is not None and is_replica else end
         check_gtids(address, identity, gtids, known, is_replica=is_replica, is_writable=is_writable)
     warnings = []
+    # UNPROVEN means that nothing could be compared with the archive, as on a replica that was just filled.
     if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
         warnings.append(describe_unproven(address))
     if filters:
@@ -286,6 +291,7 @@ def _require_dump(kind: BackupKind) -> None:
 
 def _with_current_marks(end: LogState, client: AdminClient) -> LogState:
     """Return the archive's end with the cluster's list of servers that may lack rows, which can be an upload ahead."""
+    # If the cluster does not answer, the archive's list has to do.
     with contextlib.suppress(AdminError):
         current = log_state(client.serving()).metadata
         if current.cluster_uuid == end.metadata.cluster_uuid:
@@ -328,6 +334,8 @@ def check_gtids(
     comparison = compare(gtids, end)
     beyond = comparison.errant()
     if comparison.has_diverged() and beyond.writers() != {source.name}:
+        # The server and the archive each have transactions that the other lacks. The server's are not just the source's
+        # own.
         raise OperationError(
             f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
             "of its replicas. Check --from and archive.url"
@@ -370,6 +378,7 @@ def _dump(
     ) as dump:
         with contextlib.closing(login.connect(address)) as connection:
             moment = _Moment(dump.gtids, _read_clock(connection))
+        # A dump has a binlog position if its GTIDs do not say what it has, as when the source has none.
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
         if anchor is not None:
             check_archive_history(catalog, end, login, address)  # again: the server may have been reset since

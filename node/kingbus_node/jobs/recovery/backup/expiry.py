@@ -76,6 +76,7 @@ def expire_binlogs(
     """Delete what precedes the `kept` backups and all readers. `advice` tells, by backup id, how to release the
     binlogs of a backup. Raises StoreError and OSError if a deletion fails.
     """
+    # `unfinished` has the ids of the backups that have recent parts, but no manifest yet.
     if unfinished:  # only its manifest will tell where it is
         return Expiry(
             kept_for=f"backup {min(unfinished)}, which is being taken or was killed within a day",
@@ -103,6 +104,7 @@ def expire_binlogs(
         if need.file is None or (first := catalog.lookup(need.start - 1)) is None:
             return Expiry(0, need.file, need.who, advice=need.advice)
         if not context.dry_run:
+            # First make the nodes stop offering the files whose objects are about to go.
             _stop_serving(context.client, served, need.file)
     except AdminError as error:
         return Expiry(problem=Message("cannot ask the cluster which of them its readers need: ", error))
@@ -118,6 +120,7 @@ def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence
     who = f"backup {listed.id}"
     archives = [part.name for part in catalog.parts]
     if listed.backup is None:
+        # Its manifest cannot be read.
         raise OperationError(f"cannot tell which of them {who} needs: {listed.problem}")
     least = replace(listed.backup, gtids_after=listed.backup.gtids_before)  # with the fewest GTIDs it may have
     rolled = roll_forward(least, ranges, archives)

@@ -29,6 +29,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
     """Open the archive for a backup of `server`, once it has a binlog. Raises OperationError, ConfigError and
     StoreError.
     """
+    # The store has no such archive: either the first upload is still to come, or the URL or the name is wrong.
     with suppress(NoArchiveError):
         if _has_binlog(catalog := context.open_archive()):
             return catalog
@@ -38,6 +39,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
     for waited in polling(_WAIT, _POLL_INTERVAL, context.observer.check_interrupt):
         status: ArchiveStatus | None = None
         if knows_cluster:
+            # A cluster that does not answer is asked again in the next round.
             with suppress(AdminError):
                 cluster = context.client.status()  # first, so that the store has every object that this counts
                 status = cluster.archive

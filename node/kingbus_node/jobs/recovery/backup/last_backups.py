@@ -37,6 +37,7 @@ def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence
     if not others:
         return "no other backup is usable"
     if item.state is not BackupState.USABLE:
+        # It restores nothing, and another backup does.
         return None
     # The kinds of those backups whose binlogs reach at least as far as this one's.
     kinds = {other.backup.kind for other in others if other.backup and _last_entry(other) >= _last_entry(item)}
@@ -50,11 +51,13 @@ def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence
 def lost_period(item: ListedBackup, listed: Sequence[ListedBackup]) -> tuple[float, float] | None:
     """Return the first and the last time that no backup but this one can restore, in Unix seconds."""
     if item.restorable is None:
+        # The backup is not usable.
         return None
     since, until = item.restorable
     others = (other for other in listed if other.id != item.id and _last_entry(other) == _last_entry(item))
     starts = [other.restorable[0] for other in others if other.restorable is not None]
     if not starts:
+        # No other usable backup leads into the same unbroken binlogs.
         return since, until
     return (since, min(starts)) if since < min(starts) else None
 

@@ -84,6 +84,7 @@ def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) ->
             text = f"It is not usable: {item.problem.rstrip('.') or item.state}."
         else:
             continue
+        # Suggest the deletion only if it would be accepted without --force.
         if find_objection(catalog, item, kept) is None:
             delete = suggest("backup delete", item.id)
             advice[item.id] = Message(text, " If you do not need it, run ", delete, ", and prune again.")

@@ -23,6 +23,7 @@ def verify_archive(
 ) -> Iterator[str]:
     """Yield the report on the whole archive, or on the range between two Unix times. Raises BucketError."""
     if since is None and until is None:
+        # The user has given no time range.
         yield from check.run(catalog)
         yield from _verify_backups(catalog, check, list_backups(catalog, check.ranges), is_whole=True)
         return
@@ -54,6 +55,7 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
     newest = catalog.newest()
     earlier = None if newest is None else catalog.last_object(has_arrived, 1, newest.last)
     if earlier is None:
+        # No object is known to have arrived before that time, so begin with the log's first entry.
         return 1
     file = LogState.from_json((catalog.readable(earlier.last + 1) or earlier).snapshot).file
     start = 1 if file is None else file.start_index
@@ -80,6 +82,7 @@ def _verify_backups(
     store = BackupStore(catalog.bucket, catalog.keys)
     for item in listed:
         if item.state is BackupState.COLD:
+            # Its manifest is in cold storage, such as S3 Glacier.
             yield _skip_cold(catalog, check, item.id, [manifest_name(item.id)])
             continue
         damage = item.problem if item.state is BackupState.DAMAGED else ""
@@ -89,11 +92,13 @@ def _verify_backups(
                 deque(store.read_outline(item.backup), maxlen=0)
                 store.read_fingerprints(item.backup)
         except ColdObjectError as error:
+            # A part is in cold storage, though the manifest is not.
             assert item.backup is not None
             cold = find_cold(catalog.bucket, part_names(item.backup))
             yield _skip_cold(catalog, check, item.id, cold or [error.name])
             continue
         except ObjectError as error:
+            # A part is missing or corrupt, or cannot be decrypted.
             if item.id not in store.ids():
                 continue  # pruned meanwhile
             damage = str(error)

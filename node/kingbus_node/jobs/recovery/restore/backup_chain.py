@@ -64,6 +64,7 @@ def await_backups(
     listed: list[ListedBackup] = []
     for _ in polling(patience, _POLL_INTERVAL, wait):
         listed = _list_enough(catalog, wanted)
+        # A backup is ahead if it has transactions that are not archived yet, as is normal just after it was taken.
         if not listed or listed[-1].state is not BackupState.AHEAD:
             break
         newest = listed[-1].backup
@@ -103,6 +104,7 @@ def choose_chain(
     if not firsts:
         raise _nothing_to_verify(listed, wanted)
     if wanted is None:
+        # The user has named no backup.
         last = _newest_to_verify(loadable)
         alone = last  # what is verified by itself if there is no chain
     else:
@@ -153,6 +155,7 @@ def _newest_leading_to(last: _Candidate, firsts: Sequence[_Candidate], restore: 
     """Return the newest of `firsts` from which `restore`, the log up to `last`, gives just the data of `last`."""
     # A replica that commits in another order than the log can have GTIDs that no position of the log has.
     gtids = with_abandoned(last.backup.at_most, restore.state)
+    # A backup with an anchor has an exact binlog position, so its GTIDs do not matter.
     if last.backup.anchor is None and not compare(gtids, restore.state).has_reached():
         return None
     for first in reversed(firsts):

@@ -52,6 +52,7 @@ def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[
 def numbered_table(change: SchemaChange) -> TableName | None:
     """Return the table to which a statement adds an AUTO_INCREMENT column, if it does."""
     tokens = change.tokens()
+    # A statement whose table cannot be told from its text gives no warning.
     with suppress(NotUnderstoodError):
         kind = read_kind(tokens)
         if (kind.verb, kind.object) != ("ALTER", "TABLE"):

@@ -81,6 +81,7 @@ class DataChooser:
 
     def choose(self) -> DataChoice:
         """Return the data for the request, or refuse the server."""
+        # Only ``binlogs undo`` sets `onward`.
         if self._request.onward is not None:
             return self._choose_for_undo(self._request.onward)
         if self._request.tables and not self._continues_clone():
@@ -157,12 +158,14 @@ class DataChooser:
         journal = self._server.journal
         assert journal is not None
         at = resume_position(session, ReplicaChannel(session), journal)
+        # The position is unknown after a restart or a replication error. A run with other options starts over too.
         if at is None or journal.skipped != self._skipped or self._request.backup not in (None, journal.backup):
             return None
         try:
             self._find_backup(journal.backup, self._skipped)  # it must fit the target, which may be another one by now
             return find_replay_start(self._restore, read_position(session), self._name, self._skipped, at)
         except OperationError:
+            # The loaded backup is gone or does not fit this target, or the binlogs do not lead on from the position.
             return None
 
     def _choose_for_undo(self, onward: Onward) -> DataChoice:
@@ -171,10 +174,12 @@ class DataChooser:
         self._server.check_spare(onward.last.state.executed)
         backup, start = self._choose_backup(skipped=[])
         if isinstance(backup, StoredClone):
+            # A clone has no single tables, so the whole server is restored.
             return DataChoice(backup, start)
         contents = DumpContents(backup, self._session.tick)
         tables = onward.select(contents.definitions(), start)
         if tables is None:
+            # Undo needs the whole server.
             return DataChoice(backup, start)
         return DataChoice(contents.only(tables.loads), start, tables)
 
@@ -205,6 +210,7 @@ class DataChooser:
         present = {tables.chosen.fold(table) for table in list_tables(session)}
         if not present.issuperset(tables.kept):
             raise restored.refusal(session)
+        # Only GTIDs can show that a client has written to the server since.
         if start.at is None:
             self._server.refuse_own_writes(self._end)
         return DataChoice(None, start, tables)
@@ -232,6 +238,7 @@ class DataChooser:
         if journal.backup != dump.name or journal.tables != tables.key:
             return None
         if journal.position:
+            # The backup had a binlog position, so its replay does not go by GTID.
             return self._resumed_by_position()
         return self._existing.resumed_by_gtid(self._skipped)
 
@@ -243,6 +250,7 @@ class DataChooser:
         """
         journal = self._server.journal
         wanted = self._request.backup
+        # Without --table, ``--backup none`` has been handled or refused before.
         if wanted == NO_BACKUP:
             raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
         earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
@@ -277,8 +285,10 @@ class DataChooser:
             try:
                 return choose(clone_login=None)  # without a login, clones are passed over
             except OperationError as error:
+                # That reason means that no dump fits, so a clone is tried below.
                 if error.reason is not Reason.BACKUP:
                     raise
         if not request.takes_clones:
+            # This is so when the server has just refused a clone, and the job plans again.
             return choose(clone_login=None)
         return choose(clone_login=request.source_login or self._session.login)

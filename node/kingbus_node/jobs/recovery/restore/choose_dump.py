@@ -88,12 +88,14 @@ def choose_dump(
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         """Return where the replay starts on a backup, or raise the OperationError that says why it does not fit."""
         if not covers(item, restore.state):
+            # The unbroken binlogs that follow the backup do not include the target.
             if not any(has_gtid(backup.at_most, gtid) for gtid in skipped):  # otherwise no thawing would help
                 _check_thawed(restore, session, item, backup)
             raise unusable(item) if item.range is None else _does_not_lead_there(backup)
         try:
             return start_after(item, backup)
         except NoBinlogsError:
+            # The readable binlogs do not reach back to the backup. Older ones may be in cold storage.
             _check_thawed(restore, session, item, backup)
             raise
 
@@ -108,6 +110,7 @@ def choose_dump(
 
     if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
     if not offers_files:
+        # The command is ``binlogs undo``.
         if_none = "the archive has no backup from before the mistake that its binlogs continue"
     elif not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
@@ -129,6 +132,7 @@ def _from_file(
             advice=Message("Use a backup that ", suggest("backup create"), " took"),
         )
     file = DumpFile.inspect(Path(name), session.dialect.flavor, session.tick)
+    # The version is empty if the file lacks the database mysql, or does not name its server's version.
     if () < file.version < (8,):  # an older server may well load a later one's file
         check_series(session, name, file.version, Reason.BACKUP)
     start = _start(restore, file.gtids, name, skipped)

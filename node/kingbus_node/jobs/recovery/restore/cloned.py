@@ -63,5 +63,6 @@ class CloneNote:
 
     def remove(self, session: DbaSession) -> None:
         """Put the server's persisted settings back. Write the journal first."""
+        # A server cannot persist settings unless it has persisted_globals_load=ON.
         if session.can_persist:
             session.run(*journal.unmark_restart(self.persisted, _PERSISTED))

@@ -39,6 +39,7 @@ class ColdCheck:
         if self._session.observer.dry_run and not has_met_cold(self._restore.catalog.bucket):
             return
         parts: Iterable[str] = ()
+        # There is no dump if nothing is loaded. A user's dump file has no `backup` in the archive.
         if dump is not None and dump.backup is not None:
             parts = part_names(dump.backup, dump.ranges if isinstance(dump, SqlDump) else None)
         binlogs = self._survey.binlogs(start.file.start_index, self._restore.last)

@@ -43,11 +43,13 @@ def open_restore(
     try:
         catalog = open_archive()
     except ColdArchiveError as error:
+        # Even the archive's newest object is in cold storage.
         ColdTarget(ColdSurvey(error.catalog, tick), target, choices).require_thawed(error)
         raise
     try:
         return Restore(catalog, directory, cache, target)
     except StoreError as error:
+        # Thawing cannot help with another kind of failure, or with a target after the archive's end.
         if cold_cause(error) is None or isinstance(error, NotArchivedError):
             raise
     cold = ColdTarget(ColdSurvey(catalog, tick), target, choices)
@@ -83,12 +85,14 @@ class ColdTarget:
         survey = self._survey
         newest = survey.binlogs(self._end, self._end)  # every restore reads it
         wanted = self._choices.backup
+        # Nothing is loaded from the archive if the user has given ``--backup none`` or a dump file.
         loads_backup = wanted is None or is_backup_id(wanted)
         backup = self._likely_backup() if loads_backup else None
         if backup is not None:
             survey.require_readable(chain(part_names(backup), binlogs_after(survey, backup, self.last), newest))
         else:
             if loads_backup:
+                # The backup that fits may be one whose manifest is cold.
                 survey.require_readable(self._store.manifest_names())
             start = survey.file_start(self._is_later, self._first, self.last)
             survey.require_readable(chain(survey.binlogs(start, self.last), newest))
@@ -104,6 +108,7 @@ class ColdTarget:
         later = [backup.ahead_from for backup in placed if _precedes(backup, self._target) is False]
         first = earlier[-2] if len(earlier) > 1 else 1
         last = later[1] if len(later) > 1 else self._end
+        # If a readable object contradicts the manifests, take the whole archive.
         if first > last or self._is_seen(first, later=True) or self._is_seen(last, later=False):
             return 1, self._end
         return first, last

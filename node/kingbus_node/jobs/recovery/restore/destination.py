@@ -68,6 +68,7 @@ class Destination:
     def _journal_of_clone(self, note: CloneNote) -> RestoreJournal:
         """Return the journal that a clone has deleted. The GTIDs were reset before it began, so any are the copy's."""
         journal = note.as_journal()
+        # A journal can be there too, as when an earlier run has written it, but has not removed the note.
         if self.journal is not None:
             journal.server_id = self.journal.server_id
             journal.settings = self.journal.settings | journal.settings
@@ -99,6 +100,7 @@ class Destination:
         if self.clone_note is not None:
             return with_abandoned(read_position(self._session), self._restore.state)
         if not self._session.dialect.has_separate_position:
+            # MySQL has only gtid_executed.
             return read_position(self._session)
         gtids = read_gtids(self._session)
         position = gtids.applied
@@ -129,6 +131,7 @@ class Destination:
         """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
         session = self._session
         own = self.identity.name
+        # MySQL's GTIDs name their server by server_uuid, and MariaDB's by server_id.
         if session.dialect.has_server_uuid:
             if own in writer_uuids(self._restore.state):
                 raise OperationError(
@@ -149,6 +152,7 @@ class Destination:
         dialect = self._session.dialect
         position = read_position(session)
         own: ExecutedSet
+        # On MariaDB, a client's writes show only in the server's own binlog, and not in gtid_slave_pos.
         if dialect.has_separate_position:
             # What it has replayed beyond the target is not its own, and shows in its position.
             replayed = position.writers() | end.writers()
@@ -173,6 +177,7 @@ class Destination:
     def refuse_writes_since_load(self, end: ExecutedSet) -> None:
         """Refuse a server that a client has written to since an earlier run loaded it. Only GTIDs can show that."""
         assert self.journal is not None
+        # The journal has a position if the replay does not go by GTID. During a load, the GTIDs mean nothing yet.
         if not self.journal.position and self.journal.phase is not Phase.LOADING:
             try:
                 self.refuse_own_writes(end)

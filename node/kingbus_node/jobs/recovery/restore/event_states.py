@@ -26,6 +26,7 @@ def event_states(
     """
     events = _Events(before)
     for change in changes:
+        # A statement that cannot be parsed is passed over.
         with suppress(NotUnderstoodError):
             events.apply(change.tokens())
     return {key: state for key, state in events.states.items() if key in events.changed}

@@ -56,6 +56,7 @@ class ExistingData:
         restore = self._restore
         history = check_archive_history(restore.catalog, restore.state, session.login, session.address)
         if (history is History.PROVEN and position) or has_reached(position, end):
+            # The data is proven to be from this archive's source, or there is nothing to replay on it.
             return
         if users := read_application_users(session):
             raise OperationError(
@@ -136,6 +137,8 @@ class ExistingData:
     def _refuse_after_restart(self, journal: RestoreJournal, start: ReplayStart) -> None:
         """Refuse a server whose restart during the replay may have changed its data."""
         problem = ""
+        # `fragile` says that the server's own settings or filters would apply the log wrongly. After a restart, MySQL
+        # goes on with its old relay log, whereas MariaDB discards it.
         if journal.fragile and self._session.dialect.keeps_relay_logs:
             problem = "may have applied its relay log under its own filters or settings"
         elif self._creates_temporary_tables(journal, start):

@@ -42,6 +42,7 @@ def find_foreign_data(
     if inventory is None and journal.spare:  # a spare often outlasts its backup
         inventory = _inventory_of_backup(restore, next_backup)
     if inventory is None:
+        # The backup is gone, is a file, or has no fingerprints. So nothing tells the restore's objects from others.
         return []
     foreign = inventory.find_foreign(session)
     if inventory.objects is None and journal.phase is not Phase.LOADING and set(foreign).difference(inventory.foreign):
@@ -54,6 +55,7 @@ def find_foreign_data(
 def _inventory_of_backup(restore: Restore, backup_id: str) -> Inventory | None:
     """Return the databases that a backup's fingerprints name; None if there are none to read."""
     store = BackupStore(restore.catalog.bucket, restore.catalog.keys)
+    # The backup may have been deleted, be in cold storage, or be damaged.
     with suppress(NoObjectError, ColdObjectError, ObjectError):
         if is_backup_id(backup_id) and (fingerprints := store.read_fingerprints(store.get(backup_id))) is not None:
             return Inventory(sorted({name.database for name in fingerprints.objects}))

@@ -196,6 +196,7 @@ class RestoreInto:
         try:
             return find_kept_mistakes(events, skipped, partial(read_table, session), partial(is_restored, plan))
         except (BinlogError, sqlite3.Error) as error:
+            # An event cannot be decoded, or the search cannot write its temporary database.
             raise OperationError(
                 f"{session.address} is at the target, but the search for rows that keep a skipped change has failed",
                 Reason.SKIP,
@@ -206,6 +207,7 @@ class RestoreInto:
         """Check that the backup is readable before it replaces the data of an unfinished restore."""
         session = self._session
         earlier = plan.preparation.journal
+        # A server without a journal is empty, and nobody needs the data of a spare server.
         if earlier is None or earlier.spare:
             return
         with outlasting_outages(self._restore.catalog.bucket, session.tick):
@@ -275,6 +277,7 @@ class RestoreInto:
             raise
         rest = RestorePlanner(self._restore, session, plan.request, note).after_clone(plan)
         rest = self._settle_clone(rest, own)
+        # A spare is the scratch server of ``backup verify`` or ``binlogs undo``. It keeps its own login.
         if record.spare:
             session.login = own_login  # its account is back
         self._check_clone(plan.dump, rest.preparation.journal)
@@ -310,6 +313,7 @@ class RestoreInto:
         channel.remove_channels(session)
         report = FillReport()
         if record.phase is Phase.LOADED:
+            # The clone has finished: the server has just the backup's GTIDs.
             report = stored_report(record.backup)
             # The start includes the GTIDs that a forced source switch gave up, which must not be replayed.
             if abandoned := GtidSet.parse(record.start).beyond(read_position(session)):
@@ -333,6 +337,7 @@ class RestoreInto:
         """Empty the server, load the dump, and compare the two."""
         self._channel.remove()
         if listener is not None and not plan.replay.is_empty:
+            # Test before the long load that the server can connect to this command.
             listener.try_connection()
         replace_data(
             self._session,
@@ -356,6 +361,8 @@ class RestoreInto:
             record.events = read_events(session)
             session.run(record.statement())
         disable_events(session)
+        # MariaDB replicates from gtid_slave_pos. That may lack GTIDs which the server's data has, as on a copy of a
+        # source's files.
         if session.dialect.has_separate_position and read_position(session) != plan.start.position:
             session.run(f"SET GLOBAL {session.dialect.position_variable} = '{plan.start.position}'")
         if is_whole_server:
@@ -389,7 +396,9 @@ class RestoreInto:
         managed = ManagedCopy.read(self._session)
         status = self._channel.status()
         if managed is None or not managed.ignored:
+            # The backup is not of such a provider's server, or none of its tables needs the filter.
             return
+        # MySQL 5.7 has only global filters.
         if not self._session.dialect.has_channel_filters:  # the filter outlasts the channel
             own = "" if status is None else ",".join(status.ignored_provider_tables)
             record.filters = {channel.IGNORED_PATTERNS: own} | record.filters
@@ -433,6 +442,7 @@ class RestoreInto:
 
     def _finish_tables(self, plan: LoadDumpPlan | ReplayOnlyPlan) -> list[str]:
         """Leave only the chosen tables on a server that is at the target, and return the notes on that."""
+        # A whole server has nothing to drop, and the next run empties a spare server anyway.
         if plan.tables is None or plan.request.spare:
             return []
         RestoredTables(plan.tables.patterns, str(plan.replay.target), plan.replay.skipped).save(self._session)

@@ -90,6 +90,7 @@ def restore_server(
     if request.source_defaults_file is not None:
         logins.append(Login.read(request.source_defaults_file))
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
+    # A server with only some tables cannot become the cluster's source.
     if not choices.tables:
         choices = replace(choices, awaits_source=partial(_awaits_source, context))
     with (
@@ -107,6 +108,7 @@ def restore_server(
             try:
                 notes = into.run(plan, config.serve, request.listen, directory)
             except CloneFailedError as refusal:
+                # The server has refused the clone or given it up, and still runs.
                 plan = _plan_dump_instead(into, choices, refusal)
                 context.observer.note(Message("A dump is loaded instead, because ", refusal, "."))
                 show_plan(plan, restore)
@@ -123,6 +125,7 @@ def restore_server(
 def _awaits_source(context: JobContext) -> bool:
     """Return whether the cluster confirms that it continues this archive, and has no source yet."""
     if not context.knows_cluster:
+        # The user has named no node, and one at the default address may belong to another cluster.
         return False
     try:
         archive = context.client.archive()

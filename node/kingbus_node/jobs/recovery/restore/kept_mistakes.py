@@ -161,6 +161,7 @@ class _Search:
         verb = statement_kind(statement.text, statement.sql_mode).verb
         for name, kinds in changes:
             if name.table is None:
+                # The statement does not tell which tables it changes.
                 self._any_table |= ChangeKind.UPDATE in kinds
             elif ChangeKind.UPDATE in kinds:
                 self._table(name).is_traced = False
@@ -185,6 +186,7 @@ class _Search:
 
     def _take_skipped_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
         """Store the key and the changed columns of each row that a skipped event writes."""
+        # A row that a skipped transaction has deleted has no values that a later one could write again.
         if ROW_EVENTS[event.type] is ChangeKind.DELETE:
             return
         table = self._table(mapped.name)
@@ -195,6 +197,7 @@ class _Search:
         if ROW_EVENTS[event.type] is ChangeKind.INSERT and _has_key(table.definition):
             return
         if table.types != _types(mapped):
+            # The table was altered between two skipped changes, so the positions of its columns cannot be compared.
             table.is_traced = False
         if not table.is_traced:
             return
@@ -203,6 +206,7 @@ class _Search:
             old_key = _digest(before, table.key)
             key = _digest({**before, **after}, table.key)
             if key is None:
+                # The event lacks a column of the key, as is possible unless binlog_row_image is FULL.
                 table.is_traced = False
                 return
             columns = {column for column, cell in after.items() if not _is_same(cell, before.get(column))}
@@ -224,6 +228,8 @@ class _Search:
         if kind is ChangeKind.INSERT:
             return
         if not table.is_traced or table.types not in (None, _types(mapped)):
+            # The skipped rows are unknown, or the table has been altered since. So any update may have written one of
+            # them.
             if kind is ChangeKind.UPDATE:
                 self._unknown.setdefault(mapped.name, gtid)
             return
@@ -312,6 +318,7 @@ def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
         try:
             value = next(iter(dict(decode_row(mapped, Row(None, [cell]))["values"]).values()))  # type: ignore[arg-type]
         except BinlogError:
+            # The value cannot be decoded, so show its bytes.
             value = (cell.data or b"").hex()
         if isinstance(value, int) and value < 0 and column is not None and column.unsigned:
             value += 1 << 8 * cell.size  # the binlog may not say that it is unsigned

@@ -156,6 +156,7 @@ class RestorePlanner:
 
     def _is_finished(self, choice: DataChoice, end: ExecutedSet) -> bool:
         """Return whether a server that keeps its data needs no replay, and has no settings to be changed back."""
+        # An unfinished restore still has its last steps to do, even at the target.
         if self._server.journal is not None:
             return False
         # Without a journal, tables are kept only if the same command has restored them up to the same target.
@@ -199,6 +200,7 @@ class RestorePlanner:
         session = self._session
         log = self._whole_log
         source = self._source_variables()
+        # The source's settings are unknown if the archive has not recorded them.
         if source is None or has_system_zone_of(session, source, log.state.timestamp):
             return None
         offset = constant_offset(source)
@@ -210,6 +212,7 @@ class RestorePlanner:
 
         index = start.file.start_index
         if start.at is not None:
+            # The replay goes by binlog position, so the search can skip what precedes that.
             with log.open_reader() as reader:
                 index, _ = reader.locate(start.file.id, start.at.offset)
         refuse_zone_statements(session, source, log.events_from(index, session.tick), is_replayed)

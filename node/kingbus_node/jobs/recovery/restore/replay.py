@@ -51,9 +51,11 @@ class Replay(Follower):
         """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
         position = read_position(self._session)
         for gtid in self._plan.replay.skipped:
+            # An interrupted run may have skipped it already.
             if not has_passed(self._restore, position, gtid):
                 self._skip(gtid)
         if self._plan.start.at is None:
+            # The replay goes by GTID, and not by binlog file and position.
             self._replicate(self._plan.replay.end)
         else:
             self._replicate(position_goal(self._restore.state))
@@ -87,6 +89,7 @@ class Replay(Follower):
         self._channel.stop()
 
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        """Give up on a server that cannot connect. This is called while it has no connection and no work."""
         if not self._restore.readers():  # the server has never connected
             self._listener.check_connecting(status, idle)
 
@@ -96,6 +99,7 @@ class Replay(Follower):
         self._session.observer.progress("Replaying", min(self._total, replayed), self._total)
 
     def _is_sender_waiting(self) -> bool:
+        """Return whether the replay stands still because this command waits for the end of an outage of the store."""
         return is_awaited(self._restore.catalog.bucket)
 
     def _sender_error(self) -> Text:

@@ -46,6 +46,7 @@ def restore_events(
     states = {(schema, name): state for schema, name, state in journal.events or ()}
     replicated = {(schema, name) for schema, name in journal.replayed_events}
     replicated.update(map(_key, list_events(session, REPLICATED)))
+    # A replica disables each event that a replicated statement creates or alters, so the log must tell its status.
     if replicated:
         # Setting an event's status erases the only sign that the replay touched it, which a later run needs.
         journal.replayed_events = sorted(replicated)
@@ -105,6 +106,7 @@ def _oldest_file_to_search(restore: Restore, reader: LogReader, first: FileInfo,
     newest_first = range(first.id - 1, restore.state.oldest_file - 1, -1)
     oldest = first
     size = 0
+    # RetryLaterError means that an older file cannot be fetched from the archive.
     with suppress(RetryLaterError):
         for file in map(reader.file, newest_first[:_LOOK_BACK_FILES]):
             tick()

@@ -86,6 +86,7 @@ def _statements(view: BlockView) -> Iterator[tuple[int, SchemaChange]]:
             end = len(event) - CHECKSUM_LENGTH if checksum else len(event)
             text = event[start : min(start + _HEAD, end)]
         elif view.is_whole(row):
+            # This is one of MariaDB's compressed statements. It is passed over unless the block has all of it.
             text = Query.parse(event, checksum).statement[:_HEAD]
         else:
             continue

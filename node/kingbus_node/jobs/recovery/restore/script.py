@@ -172,6 +172,7 @@ def start_serving(
     """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users if they are
     readable here.
     """
+    # --sql sets `one_time_user`, so that the script is complete: the passwords of the node's users are not filled in.
     user = None if one_time_user else replication_user(serve.users_file)
     account = one_time_account(directory, "restore") if user is None else ListenerAccount(user, "…", serve.users_file)
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
@@ -231,6 +232,7 @@ def _mysql_dialect(state: LogState) -> dict[str, str]:
     """Return the parts of the script that depend on the version, which is taken to be the source's."""
     version = version_number(state.metadata.source.version)
     parts = {"replica": "REPLICA", "source": "SOURCE", "change": "CHANGE REPLICATION SOURCE"}
+    # An unknown version is empty, and gets the newest syntax.
     if () < version < (8, 0, 23):
         parts = {"replica": "SLAVE", "source": "MASTER", "change": "CHANGE MASTER"}
     if () < version < (8,):

@@ -91,6 +91,7 @@ def _setting_checks(flavor: Flavor, state: LogState) -> Iterator[Check]:
             "'This server ignores the times of replayed statements: restart it without secure_timestamp'",
         )
     if (source := stored_variables(state.metadata)) is None:
+        # The archive has not recorded the source's settings, so there is nothing to compare with.
         return
     values = source.global_values
     if isinstance(names := values.get("lower_case_table_names"), int):
@@ -103,6 +104,7 @@ def _setting_checks(flavor: Flavor, state: LogState) -> Iterator[Check]:
             f"{_variable(flavor, 'partial_revokes')} = 'OFF'",
             "'This server would ignore partial revokes: run SET PERSIST partial_revokes = ON'",
         )
+    # A logged statement names only the zone SYSTEM, so the server would run it in its own time zone.
     if values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW":
         offset = "TIMESTAMPDIFF(SECOND, CONVERT_TZ({0}, 'SYSTEM', '+00:00'), {0})"
         then = offset.format(f"FROM_UNIXTIME({state.timestamp})")

@@ -95,6 +95,7 @@ class _ArchiveReader(LogReader):
             return state.executed is not None and not accepts(state.executed)
 
         if last < self.first_local_index:
+            # The whole range is only in the archive, so narrow it to one object before any download.
             last = self._catalog.bisect(is_later, first, last) - 1
             first = max(first, last)
         return super()._last_segment_where(accepts, first, last, tries, deadline)
@@ -154,6 +155,7 @@ class Restore:
         """
         arrived = self._last_arrival()
         written = 1000 * self.state.timestamp
+        # `arrived` is 0 if no time was recorded.
         if arrived - written < _MAX_LAG:
             return format_time(arrived or written)
         return f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
@@ -212,6 +214,7 @@ class Restore:
                     return None
                 before = MariadbState.expect(reader.state_after(file.start_index - 1).executed)
             except RetryLaterError as error:
+                # A failure of the store is raised. A missing, corrupt or cold object only leaves the answer unknown.
                 if not is_unreadable(error):
                     raise
                 return None
@@ -248,6 +251,7 @@ class Restore:
                     if index is not None:
                         yield domain, MariadbState.expect(reader.state_after(index).executed)
                 except RetryLaterError as error:
+                    # A failure of the store is raised. A domain that begins in an unreadable object is left out.
                     if not is_unreadable(error):
                         raise
 
@@ -281,6 +285,7 @@ class Restore:
             self._cache.fetch(index, seconds)
         except RetryLaterError as error:
             if not _is_lost(error):
+                # The store has failed, or the object is in cold storage. So a later attempt may succeed.
                 self.last_error = Message(error, ". Servers that need these binlogs wait and retry")
                 raise
             with self._lock:
@@ -290,6 +295,7 @@ class Restore:
                     raise PurgedError(Message(error)) from error
                 file = CatalogueReader(self._log.directory).first_file_from(index + 1, state.oldest_file, state.file_id)
                 if file is None:
+                    # No later binlog file is left at which a replay could start.
                     self.last_error = _describe_loss(error, "No server can reach the restore target")
                     raise
                 self.last_error = _describe_loss(error, f"Backups from before {file.name} are refused")
@@ -313,6 +319,7 @@ class Restore:
             if _is_after(target, state):
                 raise NotArchivedError(Message(error)) from error
             raise
+        # `rest` is the part of an entry that is served, if the target is in the middle of that entry.
         index, rest = self.end or (state.visible_index + 1, None)
         found = self.catalog.entries(index if rest is not None else index - 1)
         if found is None:
@@ -374,6 +381,7 @@ class Restore:
         listed = CatalogueReader(log.directory)
         first = log.state.metadata.reset_file or 1
         if listed.first_id <= max(first, log.state.oldest_file):
+            # All files that may be served are listed already.
             return False
         before = state_before_files(self.catalog, first, index, listed.get(listed.first_id).start_index)
         if before is None or before.executed is None:

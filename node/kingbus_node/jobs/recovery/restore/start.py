@@ -83,9 +83,11 @@ def find_replay_start(
     with restore.open_reader() as reader:
         try:
             if isinstance(gtids, GtidSet):
+                # The copy is a MySQL server.
                 return _mysql_start(restore, reader, gtids, name, skipped)
             return _mariadb_start(restore, reader, gtids, name)
         except (MySQLError, RetryLaterError) as error:
+            # The log lacks binlogs that the copy needs, or an object cannot be fetched from the archive.
             raise _no_binlogs(restore, name, gtids, error) from error
 
 
@@ -147,6 +149,7 @@ def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], Non
             # The file may be large, and the copy may have most of it.
             first = reader.first_entry_where(partial(_is_past, start.position))
             if first is None and restore.state.executed and not _is_past(start.position, restore.state.executed):
+                # The copy has all of the log already.
                 return iter(())
             index = start.file.start_index
             offset = 0
@@ -227,6 +230,7 @@ def _mysql_start(
     """Return the start for a MySQL copy. Raises MySQLError if it needs binlogs that the log does not have."""
     abandoned = GtidSet.parse(restore.state.metadata.settings.accept_missing) - gtids - GtidSet.parse(",".join(skipped))
     if abandoned:
+        # The log has these transactions, but the source that was switched to never had them.
         raise _refusal(
             f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows",
             "Leave them out with --skip-gtid, or stop before the switch",

@@ -167,10 +167,12 @@ class TargetResolver:
         search is repeated without the objects after that of entry `until`.
         """
         if target.timestamp is None and not target.gtid and target.position is None:
+            # The user has given no target.
             return None
         try:
             return self._search(target, 1, self._archive_end)
         except (_EarlierError, _LaterError):
+            # Only a search that has met an object in cold storage raises these.
             cold = self._cold[0]
         if until is not None and (last := self._catalog.readable(until)) is not None:
             self._cold = []
@@ -196,6 +198,7 @@ class TargetResolver:
                 first = self._catalog.first_from(max(first, cold.first) + 1)
                 continue
             except ObjectError:
+                # Too many objects in a row are unreadable, so scan from the archive's beginning.
                 break
             if near is not None and (first == 1 or self._earliest <= timestamp):
                 return _first_start(near)
@@ -235,6 +238,7 @@ class TargetResolver:
     def _find_time(self, timestamp: int) -> StopPosition | None:
         """Return the position after all commits up to `timestamp`; None if the archive has no later commit."""
         near = self._lower_bound(timestamp)
+        # `_first` is above 1 only if the search has skipped a cold object. Then the target may be in or before that.
         if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         if near is None:
@@ -273,12 +277,14 @@ class TargetResolver:
         gap = ""
         for txn in self._transactions(begin):
             if isinstance(txn, str):
+                # A text describes a gap in the archive.
                 gap = gap or txn
             elif txn.time <= timestamp:  # so any gap or reset that came before it does not matter
                 last = txn
                 reset = None
                 gap = ""
             elif txn.start is None:
+                # This marks a reset of the log or a forced source switch.
                 reset = reset or txn
             else:
                 return _AroundTime(last, txn, reset, gap)
@@ -292,6 +298,7 @@ class TargetResolver:
         """
         if last is None or last.arrived <= timestamp:
             return
+        # A corrupt or cold object ends this check, and does not prevent the restore.
         with suppress(ObjectError, ColdObjectError):
             near = self._last_arrived_by(timestamp)
             objects = filter(None, (near, self._object_at(self._first if near is None else near.last + 1)))
@@ -318,6 +325,7 @@ class TargetResolver:
 
     def _refuse_late_commits(self, stop: _Transaction, timestamp: int) -> None:
         """Raise RestoreError if stopping before `stop` may lose a commit up to `timestamp` that came late."""
+        # A corrupt or cold object ends this check, and does not prevent the restore.
         with suppress(ObjectError, ColdObjectError):
             for txn in self._earliest_relayed(stop, timestamp):
                 if not txn.may_be_relayed_commit_by(timestamp):
@@ -338,6 +346,7 @@ class TargetResolver:
     def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
         """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
         obj = self._object_at(stop.last)
+        # Without the source's server_id, relayed transactions cannot be told from its own.
         if obj is None or stop.source is None or not stop.source.server_id:
             return
         start = LogState.from_json(obj.snapshot)
@@ -421,6 +430,7 @@ class TargetResolver:
         if before:
             return self._stop_before(txn.entry, txn.row, txn.checksum)
         if txn.following:
+            # Another transaction begins in the same log entry, so only a part of that entry is served.
             return self._stop_before(txn.entry, txn.following, txn.checksum)
         return StopPosition(txn.last + 1, None)
 
@@ -476,6 +486,7 @@ class TargetResolver:
         """Return the stop at a binlog position, or refuse a position that is not between two transactions."""
         obj = self._last_where(partial(starts_before, position), self._first, self._last)
         if obj is None and self._first > 1:
+            # The position may be in or before the cold object that the search has skipped.
             raise _EarlierError
         found = None if obj is None else self._catalog.entries(obj.first)
         entry = None if found is None else entry_in(*found, position)
@@ -649,6 +660,7 @@ class TargetResolver:
     def _stop_before(self, entry: Entry, row: int, has_checksum: bool) -> StopPosition:
         """Return the stop position before event `row` of an entry in which a transaction starts."""
         if not row:
+            # The transaction begins the entry, so none of the entry is served.
             return StopPosition(entry.index, None)
         events = Events.gather(entry.payload, entry.packets)
         packet = int(events.packet[row])
@@ -678,6 +690,7 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
     `state` is the log's at the stop position, and `end` at the end of the archive. `state` alone would not do: an
     import is recorded up to a poll later, and on an idle source the stop position can be long after the target time.
     """
+    # Only MySQL has imports: GTIDs that the source gained through gtid_purged, without a binlog.
     if not isinstance(executed := state.executed, GtidSet):
         return {}
 

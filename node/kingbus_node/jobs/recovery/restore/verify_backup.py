@@ -140,6 +140,7 @@ class _Verifier:
             is_equal = self._report.proof is Proof.EQUAL
             outcome = VerificationOutcome.VERIFIED if is_equal else VerificationOutcome.NOT_COMPARED
         except OperationError as error:
+            # A clone that the spare server has refused says nothing about the backup either.
             if error.reason in _NO_RESULT or isinstance(error, CloneFailedError):
                 raise
             outcome = self._take_failure(error)
@@ -148,6 +149,7 @@ class _Verifier:
         try:
             self._store.add_verification(result.record)
         except (StoreError, OSError) as error:
+            # The account may be allowed only to read the archive.
             result.not_recorded = Message(error)
         return result
 
@@ -157,6 +159,7 @@ class _Verifier:
         self._session.observer.check_interrupt()
         self._session.value("SELECT 1")
         if error.reason is Reason.REPLICATION:
+            # The replay has stopped part way, and may have changed the account that the next run logs in with.
             with contextlib.suppress(QueryError, Refused):  # the server is read-only again
                 self._keep_login()
         if isinstance(error, CopyDiffersError):
@@ -205,6 +208,7 @@ class _Verifier:
                 snapshot.begin()
                 self._tables_read = len(take_fingerprints(snapshot, lambda name: name.kind is Kind.TABLE).objects)
         except (QueryError, Refused) as error:
+            # Unreadable tables count as a failure to load the backup.
             self._is_loaded = False
             raise OperationError(f"cannot read the tables of {session.address}", Reason.LOAD, cause=error) from error
 

@@ -31,8 +31,10 @@ def workspace(name: str, parent: Path | None, server: Address | None, listen: Ad
         with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-", dir=parent) as directory:
             yield Path(directory)
     except ServerError as error:
+        # `server` is None only for a restore without --into, which connects to no server.
         raise OperationError(str(server), cause=error) from error
     except (TlsError, UsersError, ValueError) as error:
+        # For example, the listener's certificate or its file of users is invalid.
         raise OperationError(Message(error)) from error
     except OSError as error:
         if listen is None or error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):

@@ -29,6 +29,7 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
         if (source := earlier.metadata.source).server_id:
             ids.add(source.server_id)
             uuids.add(source.server_uuid)
+    # MariaDB's GTIDs have the server_id of each writer.
     if isinstance(state.executed, MariadbState):
         return ids | {gtid.server for gtid in state.executed}
     # Only its events tell the id of a server that wrote through a source. Those in purged files cannot be served.

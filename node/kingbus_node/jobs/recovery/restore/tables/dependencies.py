@@ -90,6 +90,7 @@ class Dependencies:
             for text in statement.readings if rows else ():
                 reach.add(rows, SqlText(text, statement))
         except (NotUnderstoodError, RecursionError):
+            # The text cannot be parsed, or its views, triggers and routines are nested too deeply to follow.
             found.add(ANY_TABLE)
         found.update(*(self.affected_by_rows(table, kind) for table, kinds in reach.written.items() for kind in kinds))
         return {name for name in found if None in name or (name in self.relations and not self._is_view(name))}
@@ -126,6 +127,7 @@ class Dependencies:
                         self._take_change(rows, SqlText(text, statement), parser.verb, gtid)
                 earlier = changes
         except (NotUnderstoodError, RecursionError):
+            # The text cannot be parsed, or its views, triggers and routines are nested too deeply to follow.
             self.obstacles.setdefault(ANY_TABLE, f"{_describe(gtid)} does not show which tables it changes")
 
     def keys_to(self, parent: TableName) -> Iterator[tuple[TableName, KeyClause]]:
@@ -237,6 +239,7 @@ class Dependencies:
             elif sql.mentions("CONVERT", "TABLE"):
                 self._remove([other], gtid)
             elif not sql.mentions("EXCHANGE", "PARTITION"):
+                # Only ALTER TABLE ... RENAME TO is left.
                 self._rename(table, other, gtid)
 
     def _define(self, table: TableName, relation: Relation, sql: SqlText) -> None:
@@ -287,6 +290,7 @@ class Dependencies:
         """Take account of a change in statement format, which the server runs again with all that it sets off."""
         reach = _Reach(self.relations, self._routines, self._fold)
         reach.add(changes, sql)
+        # IGNORE and LOAD DATA LOCAL skip the rows that violate a foreign key, instead of failing.
         skips_errors = verb == "LOAD" or sql.mentions("IGNORE") or reach.ignores_errors
         for table, kinds in reach.written.items():
             self._need(table, reach.named - {ANY_TABLE}, Need.COPY if verb == "CREATE" else Need.STATEMENT)
@@ -356,6 +360,7 @@ class _Reach:
         self.named.add(table)
         if kinds:
             self.written.setdefault(table, set()).update(kinds)
+        # A name with None stands for any table that it may match.
         if None in table:
             self.obstacle = self.obstacle or "does not show which tables it uses"
         elif (relation := self._relations.get(table)) is None:

@@ -82,6 +82,7 @@ def select_tables(
     """
     chosen = AllowedTables(wanted, ignore_case=ignore_case)
     tables = [name for name, relation in found.relations.items() if relation.query is None and chosen.allows(name)]
+    # Only ``binlogs undo`` turns `must_exist` off.
     if must_exist:
         _refuse_unmatched(wanted, tables, found, ignore_case=ignore_case)
     # Without foreign_key_checks, a table needs no parent. But then nothing cascades either.
@@ -137,6 +138,7 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
     for name, gtid in reversed(found.removed.items()):
         if pattern.may_match(name):
             by_position = Message("--until-position with what ", suggest("binlogs search"), " finds")
+            # The GTID is empty if the source had no GTIDs.
             option = shell_words("--before-gtid", gtid) if gtid else by_position
             return OperationError(
                 problem,
