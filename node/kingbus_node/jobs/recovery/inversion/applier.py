@@ -65,6 +65,7 @@ def check_applier_settings(session: DbaSession, tables: Iterable[TableName]) -> 
             f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",
             Obstacle.SETTINGS,
         )
+    # Row events normally run no triggers, but MariaDB has a setting for that.
     if settings.runs_triggers and any(has_triggers(session, table) for table in tables):
         raise CannotUndoError(
             f"slave_run_triggers_for_rbr on {session.address} would run the triggers again. Set it to NO",

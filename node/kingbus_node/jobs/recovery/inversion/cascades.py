@@ -32,6 +32,7 @@ class Cascade(NamedTuple):
         before = self._key(change.table, change.before)
         if None in before:  # no row refers to such a key
             return False
+        # A delete always cascades, and an update only if it has changed the referenced columns.
         return change.after is None or before != self._key(change.table, change.after)
 
     def _key(self, table: MappedTable, image: bytes) -> list[bytes | None]:
@@ -60,6 +61,7 @@ def with_descendants(server: Queries, children: Iterable[TableName | None]) -> f
         table = waiting.pop()
         if table in found:
             continue
+        # The keys are unknown if the table is not found in InnoDB's catalogue, which is always so on MySQL 5.7.
         if table is None or (keys := read_cascading_keys(server, table)) is None:
             return None
         found.add(table)

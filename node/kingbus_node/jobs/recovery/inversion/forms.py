@@ -95,6 +95,7 @@ class Field(NamedTuple):
         kind = self.column.type
         if kind in INTEGERS:
             return self._integer_forms(values)
+        # Such an image has the string's bytes as they are, so a short one needs no call of `form`.
         if self.is_string and not self.padded_to and kind not in _COMPRESSED:
             return [data.hex().upper() if data and len(data) <= _SHORT else self.form(data) for data in values]
         form = decoder_of(self.column) if kind in _NUMBERS or kind in _TIMES else self.form
@@ -125,6 +126,7 @@ class Field(NamedTuple):
             return f"_{self.charset} X'{form}'"
         if kind in _FLOATS:
             text = repr(struct.unpack("<d", bytes.fromhex(form))[0])
+            # Without an exponent, the server would read the number as a DECIMAL.
             return text if "e" in text else f"{text}e0"
         if kind is _T.SET and int(form) >> 63:  # = takes the 64th member for a sign
             return str(int(form) - (1 << 64))

@@ -107,6 +107,7 @@ def in_groups(texts: Iterable[str], count: int) -> Iterator[list[str]]:
 
 def _consecutive(numbers: Sequence[int]) -> tuple[list[tuple[int, int]], list[int]]:
     """Split distinct ascending numbers into ranges without holes, and the rest."""
+    # This is a shortcut for numbers that have no hole at all.
     if len(numbers) >= _RANGE and numbers[-1] - numbers[0] == len(numbers) - 1:
         return [(numbers[0], numbers[-1])], []
     breaks = [at for at, (low, high) in enumerate(pairwise(numbers), 1) if low + 1 != high]

@@ -26,16 +26,18 @@ _QUERY_WORDS: Final = ("SELECT", "VALUES", "VALUE", "TABLE")  # a query may call
 
 def changes_no_data(statement: Statement) -> bool:
     """Return whether a statement changes at most caches, logs, statistics, the layout of rows, or temporary tables."""
+    # Text that is not ASCII may be in the session's character set or in UTF-8. Each reading must be harmless.
     for reading in statement.readings:
         if reading.startswith("TRUNCATE TABLE `") and reading.endswith(_EMPTIED_BY_RESTART):
             continue
         text = _TEMPORARY.sub("DROP TEMPORARY", reading)
+        # Of a truncated statement, only the start has been read.
         if statement.truncated or _EXECUTABLE_COMMENT.search(text):
             return False
         try:
             if not _is_maintenance(Tokens(text, statement.database, statement.sql_mode, truncated=False)):
                 return False
-        except NotUnderstoodError:
+        except NotUnderstoodError:  # the parser does not know this syntax, so the statement may change data
             return False
     return True
 

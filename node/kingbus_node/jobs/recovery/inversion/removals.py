@@ -22,6 +22,7 @@ class Removal(NamedTuple):
 
 def read_removal(statement: Statement) -> Removal | None:
     """Return what a TRUNCATE or a DROP removes, or None for any other statement."""
+    # A statement that the parser cannot read, or that is nested too deeply for it, counts as other DDL.
     with suppress(NotUnderstoodError, RecursionError):
         parser = ChangeParser(statement.text, statement)
         parser.changes()
@@ -43,5 +44,6 @@ def _of_partitions(statement: Statement, tables: tuple[TableName, ...]) -> Remov
     if not tokens.skip("PARTITION"):
         return None
     tokens.skip("IF", "EXISTS")
+    # TRUNCATE PARTITION ALL empties the whole table.
     names = () if tokens.token == "ALL" else tuple(str(name.table) for name in tokens.names())
     return Removal(tables, partitions=names, drops_partitions=verb == "DROP")

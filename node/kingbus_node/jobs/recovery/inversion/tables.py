@@ -65,9 +65,12 @@ class MatchedTable:
         columns = definition.columns
         # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
         optional = [column for column in columns if column.formula and (server.dialect.is_mariadb or computes_columns)]
+        # For each unique key on long values, MariaDB logs a hidden column with their hash.
         hidden = sum(index.is_hash for index in definition.unique_indexes)
         for described, first_transaction in maps.items():
             _check_columns(described, columns, optional, hidden, first_transaction)
+        # An undo turns `compares_json_sizes` off if it writes SQL or uses a spare server. SQL stores a document without
+        # the free space that updates in place have left in it, so equal documents can differ in size.
         json = _json_format(server, columns, compares_sizes=compares_json_sizes)
         fields = _fields(definition, list(maps), searched, json)
         index, key = _find_key(definition, fields)
@@ -153,5 +156,6 @@ def _is_same(logged: Column, column: TableColumn) -> bool:
 def _field(position: int, column: TableColumn, mapped: MappedTable, json: JsonFormat, *, is_searched: bool) -> Field:
     """Combine what the table map and the table's definition know about a column."""
     logged = replace(mapped.map.columns[position], unsigned=column.unsigned, members=())
+    # Only a BINARY is padded with zeros, which a row image leaves out.
     padded_to = logged.width if column.charset == "binary" else 0
     return Field(position, column.name, logged, column.charset, padded_to, is_searched, json)

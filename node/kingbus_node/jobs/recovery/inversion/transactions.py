@@ -141,7 +141,7 @@ class TransactionReader(ABC):
     def add(self, item: bytes | LargeEvent) -> None:
         """Take in the next event, with its checksum. A GTID event begins a transaction."""
         event = self._whole(item, CHECKSUM_LENGTH if self._checksum else 0)
-        if not event:
+        if not event:  # the event was too large for memory, and `_whole` has dealt with it
             return
         code = event[4]
         if code == _E.FORMAT_DESCRIPTION:
@@ -158,8 +158,10 @@ class TransactionReader(ABC):
         elif code in GTID_EVENTS:
             self.expect_end()
             self._start(gtid_text(event, self._checksum) or "")
+            # MariaDB logs no BEGIN. Its GTID event stands for one, unless a single statement such as DDL follows.
             self._begun = code == _E.MARIADB_GTID and not MariadbGtidEvent.parse(event, self._checksum).standalone
         else:
+            # The joiner holds the small row events of one statement back, and returns them as fewer, larger ones.
             for joined in self._joiner.add(event[:-CHECKSUM_LENGTH] if self._checksum else event):
                 self._add_content(joined)
 
@@ -171,6 +173,7 @@ class TransactionReader(ABC):
         """
         if not isinstance(item, LargeEvent):
             return item
+        # Between transactions, there is nothing to refuse, so the event is read whatever its size.
         if item.size <= self._max_event or self._open is None:
             return item.reader.read(item.size)
         if item.head[4] == _E.TRANSACTION_PAYLOAD:
@@ -204,6 +207,7 @@ class TransactionReader(ABC):
         transaction = self._open
         if code == _E.INCIDENT:  # MariaDB gives it no GTID
             self._refuse(transaction or self._start(""), Obstacle.UNSUPPORTED_EVENT, "stands for unlogged changes")
+            # Inside BEGIN and COMMIT, the transaction goes on. Otherwise the incident is all that it has.
             self._open = transaction if self._begun else None
         elif transaction is None:
             raise BinlogError(f"expected the GTID event of a transaction, found {type_name(code)}")
@@ -228,6 +232,7 @@ class TransactionReader(ABC):
         if text == b"BEGIN":
             self._begun = True
         elif text == b"ROLLBACK" or text.startswith(b"ROLLBACK TO "):
+            # A server logs a ROLLBACK if it has left changes behind, as in a table without transactions.
             self._refuse(transaction, Obstacle.NON_TRANSACTIONAL, "has a ROLLBACK that could not undo all its changes")
         elif text.startswith(b"XA "):
             self._begun |= text.startswith(b"XA START")
@@ -254,6 +259,7 @@ class TransactionReader(ABC):
             self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
         elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):
             transaction.has_ddl = True
+            # DDL with other events in its transaction does more than remove rows.
             transaction.removal = None if self._begun else read_removal(statement)
             self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
 
@@ -275,14 +281,16 @@ class TransactionReader(ABC):
                 raise BinlogError("a time column has the format of MySQL 5.5")
             transaction.counts[name, ROW_EVENTS[event[4]]] += self._read_rows(transaction, table, event)
         except BinlogError as error:
+            # The table map or the rows cannot be decoded. That refuses only this transaction.
             self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has rows of {name} that cannot be read: {error}")
 
     def _read_rows(self, transaction: Transaction, table: MappedTable, event: bytes) -> int:
         """Keep the rows of an event, if they can still be of use, and return their number."""
-        if transaction.refusal is None:
+        if transaction.refusal is None:  # the rows of a refused transaction are only counted, for its description
             try:
                 run = read_run(table, event, self._flavor)
             except PartialJsonError:
+                # With binlog_row_value_options = PARTIAL_JSON, an update logs only a part of the new document.
                 reason = f"logged a partial update of a JSON value in {table.map.name}"
                 self._refuse(transaction, Obstacle.PARTIAL_JSON, reason)
             else:

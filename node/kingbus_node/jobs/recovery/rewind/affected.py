@@ -36,6 +36,7 @@ class AffectedTables:
 
     @property
     def is_empty(self) -> bool:
+        # None stands for all tables.
         return self.names is not None and not self.names
 
     def __or__(self, other: AffectedTables) -> AffectedTables:

@@ -106,6 +106,7 @@ class RewindChild:
         threading.Thread(target=self._watch_core, name="watch-core", daemon=True).start()
         poll = select.poll()
         poll.register(self._core, select.POLLIN)
+        # The socket closes when the core process exits, or when another thread calls `stop`.
         with contextlib.suppress(ControlClosedError):
             while poll.poll():
                 self._core.receive()
@@ -116,6 +117,7 @@ class RewindChild:
 
     def _watch_core(self) -> None:
         """End the process unless the core process still wants the rewind. The calls are also the heartbeats."""
+        # The call fails if the core process refuses it, does not answer in time, or has gone.
         with contextlib.suppress(CallError):
             while True:
                 time.sleep(HEARTBEAT_SECONDS / 2)
@@ -158,10 +160,10 @@ class RewindChild:
                 return RejoinDecision(RejoinState.REFUSED, str(error), advice)
             except CannotUndoError as error:
                 session.value("SELECT 1")  # a server that is going down refuses all kinds of things
-                if is_passing(error):
+                if is_passing(error):  # `_work` then handles it as a failure of this attempt
                     raise
                 return _refused(server, error)
-            if comparison.problem:
+            if comparison.problem:  # the server has rejoined, but has the mark that it is not compared
                 raise OperationError(f"it has not been compared with the source: {comparison.problem}")
         return None
 
@@ -184,6 +186,7 @@ class RewindChild:
 def is_passing(refusal: CannotUndoError) -> bool:
     """Return whether a refusal is about the moment, and not about the server's data."""
     cause = refusal.__cause__
+    # An UnprovableError means that the source could not be read for the comparison.
     return isinstance(refusal, UnprovableError) or (isinstance(cause, QueryError) and cause.code in _PASSING_ERRORS)
 
 
@@ -195,7 +198,7 @@ def _refused(server: ReturningServer, refusal: CannotUndoError) -> RejoinDecisio
 def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
     """Return why the server is not the leader's to rewind, if it is not."""
     session = server.session
-    if server.status.is_drained:
+    if server.status.is_drained:  # an administrator has drained the server, and is about to stop it
         return RejoinDecision(RejoinState.WAITING, "it is drained", "Restart it")
     command = unfinished_command(session)
     if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).is_rebuilt:
@@ -206,6 +209,7 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
         return _refused(
             server, CannotUndoError("a comparison has found that it differs from the source", Obstacle.DIFFERS)
         )
+    # No rewind has begun on it, and its identity is not that of any former source.
     if command is None and not server.check.was_source:
         return RejoinDecision(RejoinState.LEFT, "another server has its address now")
     return None

@@ -29,9 +29,9 @@ class ChangedRows:
         """Add the next change. Return False if it cannot follow the others, which means that one was not logged."""
         if change.before is not None:
             row = self._take(change.table.values(change.before))
-            if row in self.after:
+            if row in self.after:  # an earlier change has written this row
                 self.after.remove(row)
-            elif row in self.before:
+            elif row in self.before:  # an earlier change has removed this row, and no logged one has put it back
                 return False
             else:
                 self.before.add(row)
@@ -53,6 +53,7 @@ class ChangedRows:
         table = self.table
         lookup = RowLookup(table.name, table.key, table.index)
         with _reading_keys_exactly(session):
+            # The undo sets `lock` inside its transaction. The plan's early check leaves it off.
             return set(map(_digest, lookup.rows(session, self._keys, table.fields, FOR_UPDATE if lock else "")))
 
 

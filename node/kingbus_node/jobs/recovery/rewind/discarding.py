@@ -86,6 +86,7 @@ class DiscardedData:
     def _read_source(self) -> tuple[_Contents, Text]:
         """Return the contents of the source, or else of the donor. If neither can be read, return none, and why."""
         problems = []
+        # The donor is the server that the user has named with --from, if any.
         for address in dict.fromkeys(filter(None, (self._cluster.source, self._options.donor))):
             try:
                 with closing(DbaSession(self._source_login, address, job=Job.INSPECT)) as other:
@@ -119,9 +120,10 @@ class DiscardedData:
         """Refuse a server of this cluster that may hold unlogged data, unless the user has given that data up. `saved`
         are the errant transactions that the command saves.
         """
-        if self._options.discard_unlogged:
+        if self._options.discard_unlogged:  # the user has given --discard-unlogged
             return
         imported = _imported_gtids(self._session, self._cluster)
+        # Neither of the two signs that the top of this file describes can apply.
         if not imported and not self._was_source():
             return
         unexplained = self._unexplained_tables(saved)
@@ -159,6 +161,7 @@ class DiscardedData:
 
         creating = (one for one in saved if any(statement.startswith(_CREATING) for statement in one.statements))
         left = without(self._tables, (table for one in creating for table in one.tables if table.table))
+        # If the source cannot be read, every table seems to be missing there, and the log cannot explain that.
         if not left or self._source_error:
             return left
         return without(left, _changed_since(self._gtids, self._cluster, self._session))
@@ -195,6 +198,7 @@ class DiscardedData:
 
     def _client(self, program: str, login: Login, server: Address) -> str:
         """Return the start of a shell command that runs a client program with a login, on the user's machine."""
+        # A remote job runs in a pod, whose files the user's machine does not have.
         if self._context.is_remote or login.file is None or not login.file.is_file():
             account = [f"--user={login.user}"]
             if login.password:
@@ -233,6 +237,7 @@ def _changed_since(gtids: ServerGtids, cluster: ClusterView, session: DbaSession
 def _lacking_ranges(gtids: ServerGtids, cluster: ClusterView) -> str:
     """Return the log's transactions that a server lacks, written as in `Binlog.gtids`."""
     lacking = gtids.lacks(cluster.executed)
+    # MySQL's GTID sets are ranges already. MariaDB's state has only the last GTID of each domain and server.
     if not isinstance(lacking, MariadbState):
         return str(lacking)
     own = MariadbState.expect(gtids.executed)

@@ -86,6 +86,7 @@ def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, loca
         try:
             reader.read(locate)
         except CannotUndoError as error:
+            # A rewind refuses with this problem, but a rebuild still saves the transactions that were copied.
             problem = error
         try:
             transactions = read_transactions(_chunks(spool))
@@ -155,6 +156,7 @@ class _Reader:
                 self._read_files(files, FIRST_POSITION)
         except (BinlogError, DumpError, QueryError) as error:
             raise _unreadable(self._session, error) from error
+        # Errant GTIDs before the oldest file belong to transactions that are in no file.
         if not self._has_all() or self._log.errant(files[0].before):
             raise CannotUndoError(
                 f"the binlog of {self._session.address} lacks some of its errant transactions: they were purged, or "
@@ -189,6 +191,7 @@ class _Reader:
     def _read_from_hint(self, files: list[_File], locate: Locate) -> bool:
         """Read from the server's last own transaction that the cluster has. Return whether that found them all."""
         gtid = self._log.last_own(self._status.gtids, self._status.identity)
+        # The cluster has none of the server's own transactions, or errant ones could precede the last of them.
         if not gtid:
             return False
         _, is_in = parse_single_gtid(self._session.dialect.flavor, gtid)
@@ -196,9 +199,10 @@ class _Reader:
         if is_in(first.before) or not is_in(first.after):  # it is in another file
             return False
         found = locate(gtid)
-        if found is None:
+        if found is None:  # the cluster cannot tell where it has that transaction
             return False
         _, offset = found
+        # The offset saves nothing, or cannot be one of this file, or cannot be requested.
         if not FIRST_POSITION < offset < min(first.size, _OFFSET_LIMIT):
             return False
         with contextlib.suppress(BinlogError, DumpError):  # the cluster may have got it from another server
@@ -221,6 +225,8 @@ class _Reader:
                 try:
                     self._read_file(file, position, expected)
                 except DumpError:
+                    # The server has ended the dump with an error. That is harmless only at the torn end of an older
+                    # file.
                     if file is files[-1] or not self._has_reached_end(file):
                         raise
                 finally:
@@ -232,7 +238,7 @@ class _Reader:
         """Return whether all that follows in a file is the torn tail that MariaDB leaves after a crash."""
         if self._session.dialect.truncates_crashed_binlog:
             return False
-        if self._last is None:
+        if self._last is None:  # no whole transaction was read, so the file must have none
             return is_same(file.after, file.before)
         after = MariadbState.expect(file.after)
         return all(
@@ -264,7 +270,7 @@ class _Reader:
                         raise BinlogError(f"expected {expected} at {position}")
                     expected = ""
                 is_errant = self._copy(block, bounds, is_errant=is_errant)
-                if self._is_followed and self._has_all():
+                if self._is_followed and self._has_all():  # nothing later in the binlog can change the result
                     return
                 done += int(block.events.size.sum())
                 if file.size - position > _CHUNK:
@@ -279,6 +285,7 @@ class _Reader:
         count = len(bounds)
         if count:
             self._last = self._gtids(bounds, count - 1)
+        # This is a shortcut for a block without any errant transaction.
         if not self._log.errant(bounds.groups.gtids()):
             if count:
                 self.followed = self._copied
@@ -291,8 +298,9 @@ class _Reader:
                 self._copied += 1
             else:
                 self.followed = self._copied
-        if bounds.open_start is None:
+        if bounds.open_start is None:  # the block ends between two transactions
             return False
+        # The open transaction has begun in this block. For an earlier one, the index is -1.
         if bounds.open_start >= 0:
             is_errant = self._is_wanted(bounds.groups.take(np.array([len(bounds.groups) - 1])).gtids())
         if is_errant:
@@ -320,5 +328,5 @@ class _Reader:
                 has_begun = True
                 if len(own):
                     yield _Block(buffer, own, Events.gather(buffer, own))
-                if rotates:
+                if rotates:  # the next file begins here
                     return

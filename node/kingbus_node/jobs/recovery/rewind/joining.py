@@ -49,16 +49,19 @@ class Joiner:
 
     def require_account(self) -> None:
         """Refuse unless the user or the leader has an account for a new replication channel."""
+        # The obstacle is the reason why the leader cannot point the server at the cluster.
         if self._account is None and self._server.check.obstacle:
             raise OperationError(self._server.check.obstacle, Reason.REPLICATION)
 
     def check_catch_up(self, kept: ServerGtids, progress: RejoinProgress) -> None:
         """Raise CannotUndoError unless replication would give the server all that it lacks."""
+        # A blank server has no GTIDs, and is no replica.
         is_blank = not (kept.executed or kept.applied) and self._server.status.upstream is None
         if progress.phase is RejoinPhase.NOT_STARTED and is_blank and is_empty(self._session):
             raise CannotUndoError(
                 f"{self._address} is empty, and the source may have data that is older than its GTIDs", Obstacle.EMPTY
             )
+        # MariaDB replicates from its gtid_slave_pos, and MySQL from its gtid_executed.
         position = kept.applied if self._session.dialect.has_separate_position else kept.executed
         if not self._cluster.can_continue(position):
             raise CannotUndoError(f"{self._address} lacks transactions that the cluster has purged", Obstacle.PURGED)
@@ -66,6 +69,7 @@ class Joiner:
             raise CannotUndoError(
                 f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
             )
+        # `is_recorded` means that the cluster's metadata lists the server as a filtered replica.
         if (filtered := self._cluster.find_filtered(self._session)) and filtered.is_recorded:
             raise CannotUndoError(
                 f"{self._address} is a filtered replica of the user {filtered.user}, so it lacks rows",
@@ -93,6 +97,7 @@ class Joiner:
             )
         if (
             is_untouched
+            # MariaDB's InnoDB does not record GTIDs, so a crash can keep changes whose GTIDs are lost.
             and not session.dialect.commits_gtids_with_rows
             and read_variable(session, "sync_binlog") != "1"
         ):
@@ -113,7 +118,7 @@ class Joiner:
         lost = comparison.lost_own_writes(own)
         # The source with that server_id may have had another server_uuid.
         known = source_identities(self._cluster.state).get(str(own.server_id), "")
-        if known.startswith("uuid:"):
+        if known.startswith("uuid:"):  # only a MySQL source is known by its server_uuid
             return lost.union(comparison.lost_own_writes(replace(own, uuid=known.removeprefix("uuid:"))))
         return lost
 
@@ -122,6 +127,7 @@ class Joiner:
     def join(self, kept: ServerGtids, progress: RejoinProgress, compare: Callable[[], None]) -> None:
         """Make the server a replica that has caught up, `compare` it, and hand it to the leader."""
         session = self._session
+        # An undo or a copy has made the data right, but the server does not have the GTIDs of that data yet.
         if progress.phase is RejoinPhase.SETTING_GTIDS:
             progress = self._set_gtids(kept, progress)
         if self._needs_other_id(kept, progress):
@@ -130,11 +136,13 @@ class Joiner:
             set_up_parallel_apply(session)
         self._attach()
         self.lag = catch_up(session, self._cluster)
+        # The server runs with a temporary server_id, and has no SET PERSIST with which to keep it.
         if progress.record.other_id and not session.can_persist:
             self._restore_server_id(progress)
         compare()  # while the journal keeps the server from being promoted or copied
         # A run that was killed before its first record has left an empty journal.
         has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") and not has_placeholder(session)
+        # A server that had nothing to undo and needed no other server_id has no journal.
         if progress.phase is RejoinPhase.JOINING or has_journal:
             self._server.write(*journal.delete(session))
         self._observer.step(f"Let the leader check and unfence {self._address}")
@@ -158,6 +166,7 @@ class Joiner:
         """Give the server an unused server_id, so that it applies the transactions that it once wrote itself."""
         server = self._server
         session = self._session
+        # In any later phase, an earlier step has already stopped its writes.
         if progress.phase is RejoinPhase.NOT_STARTED:
             server.isolate()
         other_id = unique_server_id(session, self._cluster)
@@ -173,6 +182,7 @@ class Joiner:
         managed = self._server.managed
         if self._account is None:
             self._observer.step(f"Let the leader point {self._address} at the cluster")
+            # With `provisioning`, the leader leaves the server_id and the fence to this command.
             session.perform(lambda: self._leader.rejoin(provisioning=True), self._show_leader_statements)
             return
         if managed.upstream() is not None:  # it may have a name, or read from the source by position

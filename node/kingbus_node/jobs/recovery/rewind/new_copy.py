@@ -58,7 +58,7 @@ class NewCopy:
         if position is None:
             return None
         file = self._options.source_defaults_file
-        if file is not None:
+        if file is not None:  # the user has given --source-defaults-file, which has a login for the copied accounts
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()
         # A clone of a running server is new, and has yet to be compared with its donor.

@@ -91,6 +91,7 @@ class RejoinProgress:
     def of(cls, record: RejoinRecord | None, unfinished: Command | None = None) -> Self:
         """Interpret a server's record. Without one, `unfinished` is the command whose journal it has instead."""
         if record is None:
+            # A rebuild has its own journal while it loads the copy, and writes this record only afterwards.
             phase = RejoinPhase.COPYING if unfinished is Command.REBUILD else RejoinPhase.NOT_STARTED
             return cls(phase, RejoinRecord())
         phase = RejoinPhase.JOINING if record.executed is None else RejoinPhase.SETTING_GTIDS
@@ -128,6 +129,7 @@ class RejoinProgress:
 
     def own_identity(self, current: ServerIdentity) -> ServerIdentity:
         """Return the server's identity with the server_id that it had before it was given another."""
+        # The record has no server_id unless the server has been given another.
         return replace(current, server_id=int(self.record.server_id or current.server_id))
 
     def runs_with_other_id(self, current: ServerIdentity) -> bool:

@@ -67,7 +67,7 @@ class RejoinOutcome:
         sentences: list[Text] = [done, f"It is a replica of the cluster, {describe_lag(self.lag)}."]
         if result.where_saved:
             sentences.append(result.where_saved)
-        if self.marks:
+        if self.marks:  # a mark says that the server differs from the source, or has not been compared with it
             gravest = self.marks[0]
             sentences.append(Message(f"It is no candidate: it {gravest.reason}. ", gravest.remedy(server), "."))
         return Message.join(" ", sentences)
@@ -85,6 +85,7 @@ def rejoin_server(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
 
 def refuse_if_unjoinable(session: DbaSession, cluster: ClusterView) -> None:
     """Raise the OperationError with which `rejoin_server` would refuse a server's role, once the cluster manages it."""
+    # ``candidates add`` calls this before it adds the server. The constructor makes the checks.
     ReturningServer(session, _EarlyLeader(cluster, session.address), cluster)
 
 
@@ -107,7 +108,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
 def _rebuild(context: JobContext, run: RejoinRun, server: ReturningServer, fill: FillOptions) -> RejoinOutcome:
     copy = NewCopy(context, server, fill)
     run.rebuild(copy)
-    if not context.dry_run:
+    if not context.dry_run:  # a dry run has loaded no copy, so it has nothing to report
         for line in copy.report.lines():
             context.observer.note(line)
     return RejoinOutcome(run.result, copy.report, read_marks(server.session), lag=run.lag)

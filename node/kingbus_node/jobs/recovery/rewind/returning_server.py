@@ -72,7 +72,7 @@ class ReturningServer:
 
     def __init__(self, session: DbaSession, leader: LeaderRequests, cluster: ClusterView) -> None:
         """Lock the server, unless it must not be changed."""
-        if cluster.by_position:
+        if cluster.by_position:  # the cluster follows its source by file and position
             raise OperationError(
                 f"the source has no GTIDs, so nothing tells what {session.address} has in common with it",
                 Reason.POSITION,
@@ -85,7 +85,7 @@ class ReturningServer:
         self._accounts: frozenset[str] = frozenset()
         self.inspect()  # before the lock, which would block the promotion of a server that is refused
         session.lock_for_changes()
-        if session.job.changes_server:
+        if session.job.changes_server:  # a session that only checks the server must not write to it
             remove_filter_probe(session)
         self.inspect()  # any promotion that this misses sees the lock
         if problem := self._why_not_ours():
@@ -108,6 +108,7 @@ class ReturningServer:
             self.log = LogHistory.of(self.cluster.state)
             if self.cluster.flavor is not self.session.dialect.flavor:
                 raise OperationError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
+            # While the server is ahead, ask again. After `_LOG_WAIT`, such transactions count as errant.
             if not self._is_ahead():
                 return
 
@@ -142,6 +143,7 @@ class ReturningServer:
         upstream = status.upstream
         if status.other_readers and not self._await_no_readers():
             return status.other_readers[0]
+        # `upstream` describes the server's replication, and is None if it is no replica.
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
             return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
@@ -197,6 +199,7 @@ class ReturningServer:
             return
         self.session.observer.step(f"Fence {self.address}, and end its commits")
         managed.fence()
+        # These clients have an administrator's privileges, which let them pass the fence.
         if applications := managed.watch_for_applications():
             raise FencePassed(self.address, applications)
         if not self.session.wait_for_changes(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
@@ -213,8 +216,9 @@ class ReturningServer:
     def _needs_fence(self) -> bool:
         """Return whether commits are waiting on the server, or it is a former source that clients could write to."""
         status = self.status
-        if status.commits_waiting:
+        if status.commits_waiting:  # the commits wait for a semi-sync acknowledgement
             return True
+        # A server that is still fenced and has semi-sync on is treated as a source, even if it has a channel.
         is_half_demoted = status.access.is_fenced and status.semi_sync.is_enabled
         is_replica = status.upstream is not None and not is_half_demoted
         if is_replica or not self.check.was_source:
@@ -228,6 +232,8 @@ class ReturningServer:
         """
         semi_sync = self.status.semi_sync
         managed = self.managed
+        # Without the plugin, nothing could hold the commits. Without errant transactions and with semi-sync off, the
+        # rewind has nothing to undo and no setting to turn off.
         if not semi_sync.is_installed or not (self.errant or semi_sync.is_enabled):
             return False
         if not semi_sync.is_enabled:
@@ -264,6 +270,7 @@ class ReturningServer:
         session.observer.step(f"Stop all writes on {self.address}")
         variables = session.variables()
         channel = self._applying_channel()
+        # Only a rebuild sets `fence`, just before it deletes the data.
         must_fence = fence and not status.access.is_fenced
         try:
             if must_fence:
@@ -311,6 +318,7 @@ class ReturningServer:
 
     def allow_own_writes(self, *, allow: bool) -> list[str]:
         """Return the statements that let only administrators write, or nobody."""
+        # MariaDB has no super_read_only, so its administrators can write anyway.
         if not self.session.dialect.has_super_read_only:
             return []
         return [f"SET GLOBAL super_read_only = {'OFF' if allow else 'ON'}"]

@@ -76,9 +76,11 @@ class SourceComparison:
         try:
             yield
         except (CannotUndoError, ServerError):
+            # The comparison's own refusal and the errors of this session say nothing about the applier.
             raise
         except Exception as error:  # also the leader's refusal, whose type is its own choice
             channel = ReplicaChannel(self._session, default=True)
+            # If no table is affected, the undo cannot be the cause of the applier's error.
             status = None if affected.is_empty else channel.status()
             if status is None or status.applier_error.code not in _ROW_CONFLICTS:
                 raise
@@ -137,6 +139,7 @@ class SourceComparison:
             self._leave_uncompared(affected, f"{problem}. {_OTHER_LOGIN}")
             return
         verdict = self._verdict(affected.names)
+        # Fewer tables were compared than named, so the source's later transactions have dropped or renamed one.
         if affected.names is not None and verdict.tables < len(affected.names) and not verdict.differences:
             self._session.observer.note("One of them is gone. It may have another name now, so all are compared.")
             affected |= AffectedTables(None)
@@ -144,7 +147,7 @@ class SourceComparison:
         self.report.tables = verdict.tables
         if differences := verdict.differences or self._compare_non_transactional(affected):
             self._mark_different(differences)
-        elif verdict.uncompared:
+        elif verdict.uncompared:  # no difference was found, but the comparison of some tables did not come to a result
             self._leave_uncompared(affected, _summary(verdict.uncompared))
         else:
             remove_marks(self._session, Mark.NOT_COMPARED)
@@ -193,6 +196,7 @@ class SourceComparison:
     def _leave_uncompared(self, affected: AffectedTables, problem: str) -> None:
         """Mark the server. Fail instead if its rows may well be wrong, so that it is not opened to clients."""
         session = self._session
+        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo.
         if not self._accepts and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
             raise OperationError(
                 f"{self._address} cannot be compared with the source, so it is no candidate: {problem}. Run the same "

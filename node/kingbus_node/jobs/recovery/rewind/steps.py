@@ -61,6 +61,7 @@ _MAX_LISTED: Final = 20
 
 def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> Message:
     """Return the advice that follows the refusal of a rewind."""
+    # The text of such a refusal already ends with advice, to which a rebuild is the alternative.
     verb = "Or run" if refusal.has_remedy else "Run"
     return Message(f"{verb} ", cluster.rebuild_command(server), ", which replaces its data")
 
@@ -108,10 +109,12 @@ class RejoinRun:
         server = self._server
         joiner = self._joiner
         progress = RejoinProgress.of(RejoinRecord.read(self._session, Command.REWIND))
+        # An empty server is refused later, with its own reason. An interrupted run may have deleted the GTIDs.
         if progress.phase is RejoinPhase.NOT_STARTED and not server.shares_history and not is_empty(self._session):
             raise CannotUndoError(
                 f"{self._address} has no transaction in common with the cluster", Obstacle.NO_COMMON_GTID
             )
+        # An undo deletes the replication channel, so check before any change that a new one can be made.
         if server.status.commits_waiting or server.errant:
             joiner.require_account()
         server.settle()
@@ -161,7 +164,7 @@ class RejoinRun:
     def _check_undo(self) -> None:
         """Raise CannotUndoError if the server's binlog may lack changes, or it has a prepared XA transaction."""
         names = ["log_replica_updates"]
-        if self._session.dialect.has_gtid_mode:
+        if self._session.dialect.has_gtid_mode:  # only MySQL has this setting
             names.append("gtid_mode")
         variables = read_variables(self._session, names)
         for name in names:
@@ -181,6 +184,7 @@ class RejoinRun:
         affected = undo.affected
         with server.paused():
             self._check_undo()  # a replica may have prepared an XA transaction meanwhile
+            # Other transactions follow the errant ones in the binlog, or the applier has run some since that was read.
             if undo.rows and not (errant.are_last and is_same(server.status.gtids.executed, executed)):
                 # Through a statement or a cascade, the errant rows may have had an effect on any table.
                 affected |= AffectedTables.everything(
@@ -203,6 +207,7 @@ class RejoinRun:
             self._observer.step(f"Undo {undo.rows:,} row {'change' if undo.rows == 1 else 'changes'}")
         else:
             self._observer.step("Leave the rows as they are, because these transactions changed no data")
+        # If the undo fails, the journal of an earlier run must stay.
         had_journal = unfinished_command(self._session) is not None
         self._session.run(*server.allow_own_writes(allow=True), *journal.create(self._session))
         try:

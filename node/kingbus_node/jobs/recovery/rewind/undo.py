@@ -54,7 +54,7 @@ class Undo:
                 raise transaction.refusal
         affected = _affected_by_filters(session)  # also without changes: a filter leaves empty transactions
         changes = [change for transaction in transactions for change in transaction.changes]
-        if not changes:
+        if not changes:  # the transactions are empty or only maintenance, so the rewind only has to remove their GTIDs
             return cls(0, affected, (), (), ())
         tables = _changed_rows(session, transactions)
         check_applier_settings(session, [rows.table.name for rows in tables])
@@ -97,6 +97,7 @@ class Undo:
     def _check_rows(self, session: DbaSession, *, lock: bool) -> None:
         """Raise CannotUndoError unless the changed rows are still as the transactions have left them."""
         for rows in self._tables:
+            # `lock` is set inside the undo's transaction. The plan's early check leaves it off.
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotUndoError(
                     f"rows of {rows.table.name} on {session.address} were changed again, {_OTHER_CHANGES}",
@@ -107,7 +108,7 @@ class Undo:
         for done, statement in enumerate(self._statements, 1):
             try:
                 session.run(statement)
-            except QueryError as error:
+            except QueryError as error:  # the server has rejected the row events, for example with a duplicate key
                 raise CannotUndoError(
                     f"{session.address} could not undo a change, and has undone none: {error}", Obstacle.NOT_APPLIED
                 ) from error
@@ -164,9 +165,11 @@ def _affected_by_changes(
     for transaction in transactions:
         for change in transaction.changes:
             table = tables[change.table.map.name]
+            # The undo of an update or a delete makes the server compute that column again. An insert is only deleted.
             if table.depends_on_time_zone and change.before is not None:
                 text = f"a stored generated column of {table.name} depends on the time zone of its writer"
                 doubt = doubt or Doubt(Obstacle.GENERATED_COLUMN, text)
+            # A change hides no cascades if foreign_key_checks was off, or if MySQL has logged them as row events.
             unlogged_cascades = cascades[table.name] if change.hides_cascades else ()
             for cascade in unlogged_cascades:
                 if cascade.child not in children and cascade.acts_on(change):
@@ -180,7 +183,7 @@ def _affected_by_changes(
 def _affected_by_filters(session: DbaSession) -> AffectedTables:
     """Return all tables if the server has a binlog filter, and otherwise none."""
     status = read_binlog_status(session)
-    if status is None or not status.filters:
+    if status is None or not status.filters:  # there is no status if the server writes no binlog
         return AffectedTables()
     return AffectedTables.everything(
         Obstacle.BINLOG_FILTER,

@@ -75,6 +75,7 @@ class ArchivedBinlogs:
         """Yield the binlogs from a little before `since` (Unix microseconds) to the archive's end."""
         oldest = self._catalog.first_from(1) or 1
         start = oldest
+        # Without a time, or without the flavor that is needed to find one, the reading begins with the oldest entry.
         if since is not None and (flavor := self._flavor()) is not None:
             start = TargetResolver(self._catalog, flavor, self._newest.last).scan_start(since)
         self.starts_at_oldest = start <= oldest
@@ -99,6 +100,7 @@ class ArchivedBinlogs:
     def _flavor(self) -> Flavor | None:
         """Return whether the archive has MySQL's or MariaDB's binlogs, or None if its newest object does not tell."""
         state: LogState | None = LogState.from_json(self._newest.snapshot)
+        # The snapshot is the state before the object's entries, so the first event may be among those.
         if state is not None and state.flavor is None and (found := self._catalog.entries(self._newest.first)):
             state, _ = replay(*found)
         return None if state is None else state.flavor
@@ -110,6 +112,7 @@ class ArchivedBinlogs:
             self._next = next(parts, None)
             if not part.is_open:
                 return
+            # The open transaction is cancelled, or a gap or the end of the archive cuts it off.
             if not isinstance(self._next, _Events):
                 raise IncompleteError
             part = self._next
@@ -118,9 +121,11 @@ class ArchivedBinlogs:
         """Yield what the entries from `start` on hold, without the rest of a transaction that began unseen."""
         is_open = False
         breaks: list[Gap] = []  # one that is recorded between the entries of a transaction must not end its run
+        # There is no holder if the object with that entry is missing, corrupt or in cold storage.
         holder = self._catalog.readable(start)
         for found in _read_ahead(walk_past_cold(self._catalog, start if holder is None else holder.first)):
             try:
+                # A text describes a gap or an unreadable object, and a `ColdRun` objects in cold storage.
                 if isinstance(found, str | ColdRun):
                     raise ObjectError(str(found))
                 for part in _parts_of(*found, start=start, is_open=is_open):
@@ -173,13 +178,14 @@ def _parts_of(obj: ObjectMetadata, data: bytes, *, start: int, is_open: bool) ->
         if entry.kind is Kind.CANCEL:
             yield _Cancel()
         elif entry.index >= start and (reason := describe_break(entry.meta)):
+            # The entry records a break in the history, such as a source switch that has skipped transactions.
             yield Gap(reason)
         if entry.kind is not Kind.DATA:  # it has no events
             low += 1
         if first <= low < high:
             chunks = _events(data, offsets[low:high], headers[low:high])
             yield _Events(file, int(headers["start_pos"][low]), chunks, not flags[high - 1] & Flag.LAST)
-    if obj.cancelled:
+    if obj.cancelled:  # the transaction that is open at the end of the object was cancelled
         yield _Cancel()
 
 
@@ -188,6 +194,7 @@ def _headers(obj: ObjectMetadata, data: bytes) -> tuple[Ints, npt.NDArray[np.voi
     unpack = _LENGTHS.unpack_from
     at = 0
     found = []
+    # The data may end before the last header. The count below then fails.
     with suppress(struct.error):
         for _ in range(obj.first, obj.last + 1):
             meta, packets, payload = unpack(data, at)

@@ -40,6 +40,7 @@ class ServedBinlogs:
         # Only the oldest file can be listed first although it begins after `since`.
         begins_after_since = since is None or first.first_time is None or since < first.first_time * SECOND
         self.starts_at_oldest = begins_after_since and (found is None or found.file == first.name)
+        # Nothing is found without a time, or for one before or after all binlogs. Whole files are then read.
         if found is not None:
             yield from self.read_from(FilePosition(found.file, found.position), since)
         else:
@@ -60,6 +61,7 @@ class ServedBinlogs:
         """
         failures = 0
         for file in files:
+            # The cluster has recorded that transactions are missing there. That matters unless it was before `since`.
             if file.gap and not _is_before(file.gap_time, since):
                 yield Gap(f"before or in {file.name}, {file.gap}", is_placed=False)
             self._error = ""
@@ -77,7 +79,7 @@ class ServedBinlogs:
         """Return the first transaction from `second` on; None if that is before or after all binlogs."""
         try:
             return self._client.find_time(second)
-        except (NoResponseError, AccessDeniedError):
+        except (NoResponseError, AccessDeniedError):  # these are failures of the request, and no answer about the time
             raise
         except AdminError:
             return None
@@ -90,7 +92,7 @@ class ServedBinlogs:
                     raise AdminError(f"{self._client.url} sent something else than a binlog file")
                 while chunk := read(CHUNK):
                     yield chunk
-        except AccessDeniedError:
+        except AccessDeniedError:  # the next file would be denied too, so this is no gap
             raise
         except AdminError as error:
             self._error = str(error)

@@ -58,7 +58,7 @@ class ColumnFilter:
         """Return the positions of the matching `names`, or None if those are unknown. Note the patterns that match."""
         patterns = [pattern for pattern in self._patterns if pattern.table.may_match(table)]
         self._tried.update(patterns)
-        if names is None:
+        if names is None:  # the table may have had any column, so `check_names` must not refuse these patterns
             self._matched.update(patterns)
             return None
         found = [(one, at) for one in patterns for at, name in enumerate(names) if one.matches(table, name)]

@@ -137,6 +137,7 @@ class Scanner:
                 self.scanned += size
             yield from self._finish()
         except IncompleteError:
+            # The run ends within a transaction, which is left out. If that is a fault, the caller gets a gap next.
             pass
         except BinlogError as error:
             yield Gap(f"cannot decode {run.file} after position {position}: {error}")
@@ -163,6 +164,7 @@ class Scanner:
                 self._handle(data[start : end - (self._trailer or 0)])
                 continue
             txn = self._txn
+            # A GTID event ends the previous transaction. Most have nothing to report, and skip this call for speed.
             if self._results or self._fragments.is_open or (txn is not None and (txn.changes or txn.xid)):
                 yield from self._finish()
             if self._spool is not None:
@@ -190,6 +192,7 @@ class Scanner:
         ends = bounds[1:]
         roles = self._roles[np.frombuffer(block.data, np.uint8)[starts + 4]]
         gtids = np.flatnonzero(roles == _GTID)
+        # This is the run's first block with a GTID event, which shows whether events have checksums.
         if trailer is None:
             has_checksum = any(has_valid_crc(block.data[starts[row] : ends[row]]) for row in gtids[:1])
             trailer = CHECKSUM_LENGTH if has_checksum else 0
@@ -233,7 +236,7 @@ class Scanner:
             self._results.append(Gap(f"the source could not log some changes, and wrote an incident: {reason}"))
         elif code in self._skipped:
             return
-        elif txn is None:
+        elif txn is None:  # the event is outside any transaction
             self._report_unknown(event)
         elif code == _TABLE_MAP:
             if table := self._table(event[DEFINITION_AT:]):
@@ -249,6 +252,7 @@ class Scanner:
         elif code != _XA_PREPARE:
             self._report_unknown(event)
         elif not (prepare := XaPrepare.parse(_resized(event), False)).one_phase:
+            # XA COMMIT ONE PHASE logs the same event, but leaves nothing prepared.
             txn.xid = (prepare.gtrid.hex(), prepare.bqual.hex(), prepare.format_id)
 
     def _handle_large(self, event: LargeEvent, trailer: int) -> None:
@@ -316,7 +320,7 @@ class Scanner:
         """Count a row event. If it is `large`, `event` is only its start."""
         table = txn.tables.get(event[TABLE_ID])
         kind = ROW_EVENTS[event[4]]
-        if table is None:
+        if table is None:  # the table does not meet the criteria
             return
         change = self._change(txn, table.name, kind)
         if self._spool is not None:
@@ -326,6 +330,7 @@ class Scanner:
                 large = self._spool.event(key)[2]
         try:
             counter = table.counter = table.counter or RowCounter(TableMap.parse(table.definition, self._flavor))
+            # There is a column filter only if the user has named columns. It is asked only within the range of time.
             if self._columns is None or not self._is_in_range(txn):
                 rows = counter.count(event) if large is None else counter.count_stream(large)
             else:
@@ -335,7 +340,7 @@ class Scanner:
             change.rows = None
             change.note = f"cannot count the rows: {error}"
         else:
-            if change.rows is not None:
+            if change.rows is not None:  # once a number of rows is unknown, it stays so
                 change.rows += rows
 
     def _handle_statement(self, txn: _Transaction, size: int, event: Reader) -> None:
@@ -359,6 +364,7 @@ class Scanner:
                 change = self._change(txn, table, kind)
                 change.rows = None
                 change.statement = change.statement or statement.text[:_SUMMARY]
+                # A statement that names a table twice is kept only once.
                 if key is not None and key not in change.kept[-1:]:
                     change.kept.append(key)
 
@@ -400,6 +406,8 @@ class Scanner:
                 )
                 name = match.name
                 yield match
+            # Remember a prepared XA transaction for `_end_xa`. One whose changes are outside the range of time is
+            # left out, so that its commit is reported.
             if txn.xid is not None and (name or not changes):
                 self._prepared[txn.xid] = name
         yield from self._take_results()
@@ -415,7 +423,7 @@ def _count_changed(change: Change, table: TableMap, event: Reader) -> int:
     if change.columns is None:
         change.rows = None
         change.note = "cannot tell which columns have changed: the table may have been altered since"
-    if not change.columns:
+    if not change.columns:  # the columns are unknown, or the table has none of the wanted ones
         return 0
     return sum(changes_columns(row, change.columns) for row in read_rows(table, event, MAX_COMPARED))
 

@@ -69,6 +69,7 @@ class Spool:
 
     def _decode(self, table: TableMap, event: Reader, columns: frozenset[int] | None) -> Iterator[dict[str, Value]]:
         """Yield the rows of one event, or with `columns` the updates of those. Note whether any padding is a guess."""
+        # Without a collation in the table map, a CHAR and a BINARY look alike, although they are padded differently.
         may_guess = any(column.width and column.collation is None for column in table.columns)
         for row in read_rows(table, event, _MAX_VALUE):
             if columns is not None and not changes_columns(row, columns):

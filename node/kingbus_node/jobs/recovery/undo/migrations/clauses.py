@@ -98,8 +98,9 @@ class AlterParser(Tokens):
                 self._read_clause()
                 _expect(self.token in _ENDS)
             self.skip(",")
-        if self._alter.changes_columns:
+        if self._alter.changes_columns:  # a statement that was logged with an error may not have had its whole effect
             _expect(not self._statement.error and not self._statement.sql_mode & _ODD_MODES)
+            # If ALTER COLUMN names a column that this statement adds, its declaration may not have its default.
             _expect(self._new_defaults.isdisjoint(clause.new for clause in self._alter.clauses if not clause.old))
         return self._alter
 
@@ -114,8 +115,10 @@ class AlterParser(Tokens):
             converts = self.skip("CONVERT", "TO")
             charset = self._read_charset()
             self._alter.sets_charset = True
+            # That character set turns text columns into binary ones.
             _expect(charset != "binary")
             if converts:
+                # The statement does not say what the database's default was.
                 _expect(charset != "default")
                 self._alter.converts_to = charset
         else:
@@ -208,6 +211,7 @@ class AlterParser(Tokens):
         if self.token == "(":
             self.advance()
             inner = self._read_default()
+            # Anything more inside the parentheses makes it an expression.
             is_alone = self._text.startswith(")", self.span[0])
             self.find(")")
             return inner if is_alone else NoLiteral.COMPUTED
@@ -220,6 +224,7 @@ class AlterParser(Tokens):
         if self.token.startswith("'" if self._statement.sql_mode & ANSI_QUOTES else ("'", '"')):
             return self._read_text()
         value = NoLiteral.COMPUTED if self.token in _ENDS else self._read_word()
+        # After an introducer such as _utf8mb4, only quoted text is understood.
         return NoLiteral.COMPUTED if is_introduced else value
 
     def _read_text(self) -> Default:

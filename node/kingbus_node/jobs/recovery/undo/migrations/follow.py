@@ -49,6 +49,7 @@ def follow_migrations(
         """Return the conversion for some rows. Those of one old form, with the same migrations to come, share it."""
         key = run.table.definition, len(migrations[part]), part.is_from_spare
         if key not in conversions:
+            # The oldest rows of a table go through all its migrations, so only their conversion is described.
             is_oldest = part.table not in tables
             if is_oldest:
                 tables[part.table] = PresentTable(session, part.table)
@@ -57,6 +58,7 @@ def follow_migrations(
             )
             if is_oldest:
                 result.notes += _describe(part.table, migrations[part], conversions[key])
+            # The migrations may have changed the inputs of generated columns, so the server must compute those again.
             if conversions[key].computed and not result.needs_sql:
                 _check_triggers(session, mistake)
                 result.needs_sql = True
@@ -68,6 +70,7 @@ def follow_migrations(
         try:
             return conversion_of(part, run).convert(run)
         except UncertainError as error:
+            # A value after the migrations is not known. A spare server helps only if the old definition is lacking.
             problem = (
                 f"{part.original.name} changed {part.table}, which was altered since by {_names(migrations[part])}"
             )

@@ -74,6 +74,7 @@ def _trace_conversion(lineages: Sequence[Lineage], types: Sequence[DataType], mi
     """Add CONVERT TO CHARACTER SET to the past of each column that existed then, and that may have had text."""
     for lineage in _by_old_name(lineages).values():
         has_text_now = lineage.position is not None and types[lineage.position].is_text
+        # A column that a later migration has redefined may have had text before that.
         if lineage.steps or has_text_now:
             lineage.steps.insert(0, Redefinition(migration.transaction, None, migration.alter.converts_to))
 
@@ -82,14 +83,15 @@ def _trace_clauses(lineages: list[Lineage], charset: str | None, migration: Migr
     """Give the lineages their names from before a migration, and append one for each column that it has dropped."""
     named = _by_old_name(lineages)
     for old, new, declaration, _ in migration.alter.clauses:
-        if not new:
+        if not new:  # the clause drops a column
             lineages.append(Lineage(old))
             continue
+        # The clause gives a column a name that the table did not have afterwards, so some DDL is not in the binlog.
         if new not in named:
             raise UncertainError(UNLOGGED)
         lineage = named.pop(new)
         lineage.old_name = old
-        if declaration is not None:
+        if declaration is not None:  # RENAME COLUMN has no declaration
             step = Redefinition(migration.transaction, declaration, declaration.type.charset or charset)
             lineage.steps.insert(0, step)
     earlier = [lineage.old_name for lineage in lineages if lineage.old_name]
@@ -112,7 +114,7 @@ def locate(
     if len(old) != len(names):
         raise UncertainError(UNLOGGED)
     places = range(len(names))
-    if None in names:
+    if None in names:  # a table map has the names of its columns only with binlog_row_metadata = FULL
         return _locate_by_types(old, places, fits)
 
     def is_named(lineage: Lineage, place: int) -> bool:

@@ -40,6 +40,7 @@ class MemberHistory:
             parser = ChangeParser(statement.text, statement)
             self._take(parser, [self._folded(change.table) for change in parser.changes()], statement)
         except (NotUnderstoodError, RecursionError):
+            # The parser does not know the syntax, or the statement is nested too deeply for it.
             if parser is None or parser.verb in ("CREATE", "ALTER", "RENAME", "DROP"):
                 text = statement.text.lower()
                 self._tables |= {name: {} for name in self._tables if str(name.table).lower() in text}
@@ -51,6 +52,7 @@ class MemberHistory:
         match parser.verb, parser.kind:
             case _ if parser.temporary:
                 self._temporary.update(names)
+            # Afterwards the database has no tables, unless CREATE has IF NOT EXISTS.
             case "CREATE" | "DROP", "DATABASE" | "SCHEMA" if parser.verb == "DROP" or not parser.if_exists:
                 database = self._folded(parser.subject).database
                 self._tables = {name: columns for name, columns in tables.items() if name.database != database}
@@ -59,6 +61,7 @@ class MemberHistory:
                 self._create(parser, names[0], statement)
             case "ALTER", "TABLE":
                 old = tables.get(names[0], {})
+                # The members stay unknown if the statement is not understood, as when it renames the table.
                 tables.update({name: {} for name in names})
                 with suppress(NotUnderstoodError):
                     tables[names[0]] = _altered(old, statement)
@@ -103,6 +106,7 @@ def _altered(columns: dict[str, Members], statement: Statement) -> dict[str, Mem
     named = {name for clause in clauses for name in (clause.old, clause.new)}
     result = {name: members for name, members in columns.items() if name not in named}
     for old, new, declaration, is_conditional in clauses:
+        # A renamed column keeps its members. A dropped one has no `new` name, and is left out below.
         members = declaration.type.members if declaration else columns.get(old)
         if is_conditional and members != columns.get(new):  # ADD COLUMN IF NOT EXISTS may have been skipped
             continue

@@ -71,6 +71,7 @@ class OldMembers:
         try:
             yield self._from_backup(original)
         except (OperationError, StoreError) as error:
+            # There is no usable dump, or the archive cannot be read. Only the user's interrupt ends the search.
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
             note(Message("No backup shows them: ", error))
@@ -87,6 +88,7 @@ class OldMembers:
         """Return the history of the DDL in `runs` between their last gap and a transaction; empty if they lack that."""
 
         def watch(statement: Statement, _name: str, place: FilePosition) -> None:
+            # Only DDL before the transaction counts.
             if not place.reaches(original.start) and place.file != broken_file:
                 history.take(statement)
 
@@ -136,6 +138,7 @@ class OldMembers:
                 history.take(statement)
             is_replayed = replays(restore, start, ())
             for event in walk_events(replayed_events(restore, start, source.tick), frozenset(STATEMENT_EVENTS)):
+                # Leave out BEGIN, COMMIT and the like, and the transactions that the dump already has.
                 if not control_statement(event.head, checksum=False) and is_replayed(event.transaction.gtid):
                     history.take(Statement.read(event.reader))
         return history

@@ -93,6 +93,7 @@ class Conversion:
         self._old = old
         self._find_members = cache(find_members)
         self._keeps_nulls = not any(alter.adds_primary_key for _, alter in migrations)
+        # Only a spare server gives the old definition. Without one, the table map is all that is known.
         if old_columns is None:
             names = [column.name for column in old.columns[: len(old.columns) - table.hidden]]
             self._old_types = [logged_type(old, place, table.charsets) for place in range(len(names))]
@@ -150,6 +151,7 @@ class Conversion:
             needed = {one for pair in zip(values, values[rows:], strict=False) if pair[0] != pair[1] for one in pair}
         source = self.sources[at]
         results = {}
+        # The search for old members may take long, so it is made only if a needed value is not NULL.
         if source is not None and needed - {None}:
             old = self._old_types[source]
             if old.kind in (ColumnType.ENUM, ColumnType.SET) and old.members is None:
@@ -170,10 +172,12 @@ class Conversion:
         old = None if source is None else self._old_types[source]
         for (transaction, declaration, _), new in zip(self._lineages[at].steps, self._stages[at], strict=True):
             try:
+                # There is no old type if this migration has added the column.
                 if old is not None:
                     value = converted(value, old, new)
                 else:
                     value = default_value(declaration.default if declaration else NoLiteral.COMPUTED, new)
+                # The server fills a generated column, and replaces NULL or 0 in an AUTO_INCREMENT column.
                 if declaration and (declaration.is_generated or (declaration.is_counter and not any(value or b""))):
                     raise UncertainError("the server has computed its values")
             except UncertainError as error:
@@ -191,12 +195,13 @@ class Conversion:
         stage = present if source is None else self._old_types[source]
         for _, declaration, charset in lineage.steps:
             stage = declaration.type if declaration else stage
+            # In MariaDB, JSON is another name for LONGTEXT in utf8mb4.
             if stage.kind is ColumnType.JSON and table.is_mariadb:
                 stage = replace(stage, kind=ColumnType.BLOB, length=4, charset="utf8mb4")
             elif stage.is_text:
                 stage = table.charsets.applied(stage, charset)
             stages.append(stage)
-        if not stages:
+        if not stages:  # no migration has added or redefined the column
             return []
         # The server may have chosen a larger type for a string.
         if {stage.kind, present.kind}.difference(STRINGS) and _meaning(stage) != _meaning(present):
@@ -208,9 +213,12 @@ class Conversion:
         assert lineage.position is not None
         old = self._old_types[place]
         new = self._table.types[lineage.position]
+        # MODIFY or CHANGE may have replaced any type, but CONVERT TO CHARACTER SET changes only strings.
         if lineage.steps:
             return old.kind in STRINGS or any(step.declaration for step in lineage.steps)
         return (
+            # The column must be unchanged. None is a fact that the table map lacks, and a new primary key makes its
+            # columns NOT NULL.
             _layout(self._old.columns[place]) == self._table.layouts[lineage.position]
             and (old.is_nullable == new.is_nullable or not self._keeps_nulls)
             and (new.kind not in INTEGERS or old.unsigned in (None, new.unsigned))

@@ -99,7 +99,7 @@ def charset_of(name: str) -> str:
 def read_type(tokens: Tokens, *, escapes: bool) -> DataType:
     """Read a type up to its sign. Raises NotUnderstoodError."""
     found = _NAMED.get(tokens.advance())
-    if found is None:
+    if found is None:  # Kingbus does not know this type
         raise NotUnderstoodError
     tokens.skip("PRECISION")
     arguments = []
@@ -126,6 +126,7 @@ def _sized(found: DataType, length: int, scale: int | None = None) -> DataType:
         return replace(found, scale=length)
     if found.kind is _T.BLOB:  # at least this size
         return replace(found, length=(length.bit_length() + 7) // 8)
+    # The one number of FLOAT(p) is a precision in bits, which only chooses between FLOAT and DOUBLE.
     if found.kind is _T.FLOAT and scale is None:
         return replace(found, kind=_T.DOUBLE if length > _FLOAT_BITS else _T.FLOAT)
     return replace(found, length=length, scale=scale or 0)
@@ -137,6 +138,7 @@ def defined_type(column: TableColumn, charsets: Charsets) -> DataType:
     found = replace(read_type(tokens, escapes=True), is_nullable=column.is_nullable)
     if tokens.token:  # such as COMPRESSED
         raise NotUnderstoodError
+    # Only a column with text has a collation.
     return charsets.applied(found, charset_of(column.collation)) if column.collation else found
 
 

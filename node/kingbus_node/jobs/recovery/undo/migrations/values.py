@@ -61,6 +61,7 @@ def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
 def _converted_float(data: bytes, old: DataType, new: DataType) -> bytes:
     """Return a FLOAT or a DOUBLE in a type that is at least as wide, unless that has a new number of digits."""
     (number,) = struct.unpack(_FLOATS[old.kind], data)
+    # Only FLOAT(M,D) and DOUBLE(M,D) have a length. The server rounds their values to D decimals.
     if new.length and (old.kind, old.length, old.scale) != (new.kind, new.length, new.scale):
         raise UnknownDefinitionError("its values may have been rounded")
     _require(number >= 0 or not new.unsigned)
@@ -77,7 +78,7 @@ def _converted_time(data: bytes, old: DataType, new: DataType) -> bytes:
 
 def _converted_members(data: bytes, old: DataType, new: DataType) -> bytes:
     """Return the value of an ENUM or a SET, if its members have only been added to at the end."""
-    if old.members is None:
+    if old.members is None:  # the table map lacks them, and so do earlier DDL and the backups
         raise UnknownDefinitionError("neither the binlogs nor a dump show which members it had before")
     # A server shows a character beyond utf8mb3 as a question mark.
     is_kept = old.members == (new.members or ())[: len(old.members)] and "?" not in "".join(old.members)
@@ -87,13 +88,15 @@ def _converted_members(data: bytes, old: DataType, new: DataType) -> bytes:
 
 def default_value(default: Default, new: DataType) -> bytes | None:
     """Return what ADD COLUMN gives the rows of a table."""
+    # None is DEFAULT NULL, and IMPLICIT means that there is no DEFAULT clause.
     if default is None or (default is NoLiteral.IMPLICIT and new.is_nullable):
         return converted(None, new, new)
     if default is NoLiteral.IMPLICIT:
         return _implicit_default(new)
+    # The default is an expression, or a constant that could not be read with certainty.
     if default is NoLiteral.COMPUTED:
         raise UncertainError(_NO_CONSTANT)
-    if isinstance(default, bytes):
+    if isinstance(default, bytes):  # the default is a hexadecimal or a bit literal
         if new.kind in (*INTEGERS, _T.BIT):
             _require(new.kind is _T.BIT or default < b"\x09", _NO_CONSTANT)  # MariaDB takes X'31' for the text "1"
             return _number(int.from_bytes(default, "big"), new)
@@ -101,8 +104,10 @@ def default_value(default: Default, new: DataType) -> bytes | None:
         return _string(default, _LITERAL, new)
     if isinstance(default, Decimal):
         if new.kind in _NUMBERS:
+            # This refuses a negative zero.
             _require(not default.is_signed() or bool(default), _NO_CONSTANT)
             return _number(Fraction(default), new)
+        # In a string column, only plain digits are sure to be stored as they were written.
         _require(new.kind in STRINGS and str(default).isdecimal(), _NO_CONSTANT)
     return _text_default(str(default), new)
 
@@ -125,7 +130,7 @@ def _text_default(text: str, new: DataType) -> bytes:
         return _string(text.encode(), _LITERAL, new)
     if new.kind in (*_EXACT, *_FLOATS) and re.fullmatch(r"(-(?=.*[1-9]))?[0-9]+(\.[0-9]+)?", text):
         return _number(Fraction(text), new)
-    if new.members is not None:
+    if new.members is not None:  # the column is an ENUM or a SET
         return _member_number(text, new.kind, new.members).to_bytes(new.member_bytes, "little")
     if new.kind is _T.JSON and text in _DOCUMENTS:
         return _DOCUMENTS[text]
@@ -152,6 +157,7 @@ def _time_default(text: str, new: DataType) -> bytes:
     _require(new.kind in ((_T.DATE, _T.DATETIME2) if has_date else (_T.TIME2,)), _NO_CONSTANT)
     year, month, day, hour, minute, second = map(int, moment.groups("0")[:6])
     if new.kind is _T.DATE:
+        # Group 7 is the fraction of a second.
         _require(not moment[7], _NO_CONSTANT)
         return (year << 9 | month << 5 | day).to_bytes(3, "little")
     whole = (year * 13 + month) << 22 | day << 17 | hour << 12 | minute << 6 | second

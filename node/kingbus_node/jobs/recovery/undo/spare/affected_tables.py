@@ -90,7 +90,7 @@ class AffectedTableFinder:
     def _check_only_row_events(self, tables: Collection[TableName]) -> None:
         """Raise NotTraceableError if a statement may have changed one of the tables during the series."""
         for name, gtid in self._changed_by_statement.items():
-            if None in name or name in tables:
+            if None in name or name in tables:  # a name with None in it stands for a whole database, or for any table
                 what = "their tables" if None in name else name
                 raise NotTraceableError(
                     f"{gtid or 'a transaction'} may have changed {what} by DDL or in statement format"
@@ -139,7 +139,7 @@ class AffectedTableFinder:
         schema = self.schema
         tables = set[TableName]()
         for child, key in schema.keys_to(self._fold(parent)):
-            if kind in key.cascades:
+            if kind in key.cascades:  # the child's rows get the same kind of change, or with SET NULL an update
                 tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))
         return tables
 

@@ -97,7 +97,7 @@ class Comparison:
     def compare(self, *, is_emptied: bool) -> None:
         """Keep only the rows that differ, after the transaction. `is_emptied` if it was a DROP or a TRUNCATE."""
         rows = 0 if is_emptied else self._sessions.count(f"{self._table} WHERE {one}" for one in self._ranges)
-        if not rows:
+        if not rows:  # the table is empty or gone, so all its old rows differ
             self._old = self._copies
             self._old_rows = self._rows
             return
@@ -166,6 +166,7 @@ class Comparison:
                 self._log_rows(rows)
         self._sessions.drop({*self._old, *self._new, self._logged} - {self._table})
         positions = {column.name.lower(): at for at, column in enumerate(self._definition.columns)}
+        # A key on an expression has '' among its columns, and is left out.
         others = (index for index in self._definition.unique_indexes if index != self._index and all(index.columns))
         return Difference(
             self._original.name,
@@ -181,6 +182,7 @@ class Comparison:
         """Insert the rows of a work table with the binlog on. Refuse if a stored generated column gets other values."""
         sessions = self._sessions
         columns = _listed("", self._plain)
+        # The table has a stored generated column, which the INSERT computes again.
         is_computed = self._stored != self._plain
         sessions.run(f"TRUNCATE TABLE {self._logged}")
         if is_computed:  # in the zone that its writer most likely had

@@ -22,7 +22,7 @@ _OPTIONS: Final = f"WITH MAX_CONNECTIONS_PER_HOUR {_MARK} ACCOUNT LOCK"
 
 def trigger_definer(statement: Statement) -> Account | None:
     """Return the definer in a CREATE TRIGGER that a server has written; None for any other statement."""
-    if b"DEFINER=" not in statement.data:
+    if b"DEFINER=" not in statement.data:  # the server always writes it this way, so most statements need no parsing
         return None
     with suppress(NotUnderstoodError):
         tokens = tokens_of(statement.text, statement)
@@ -47,6 +47,7 @@ def standing_in(spare: DbaSession, definers: Collection[Account], databases: Col
             account = f"{quote(user)}@{quote(host)}"
             password = quote(f"{secrets.token_hex(14)}-Aa1")  # the suffix satisfies a password policy
             rights = "SELECT, INSERT, UPDATE, DELETE, TRIGGER"
+            # The server may have the account already, or this login may not create it.
             with suppress(QueryError, Refused):
                 run_while_read_only(spare, f"CREATE USER {account} IDENTIFIED BY {password} {_OPTIONS}")
                 run_while_read_only(

@@ -48,14 +48,14 @@ class LoggedRows:
                 run = read_run(table, data, self._flavor)
                 count -= run.rows
                 yield run
-        if count:
+        if count:  # the binlog does not have the number of rows that the spare's record gives
             raise BinlogError(f"expected the changed rows of {name}, found {'fewer' if count > 0 else 'more'}")
 
 
 def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
     """Return the table map of a comparison's work table, under the name of the table that was compared."""
     logged = MappedTable(definition, TableMap.parse(definition, flavor))
-    if logged.map.name.database != SCHEMA:
+    if logged.map.name.database != SCHEMA:  # somebody else has written to the spare server during the comparison
         raise BinlogError(f"expected the changed rows of {name}, found a write to {logged.map.name}")
     return logged.renamed(name)
 

@@ -27,6 +27,7 @@ def find_incomplete(
     Each has the tables that it names and whose rows its events do not have whole. That list is empty if the binlog
     lacks only cascades, which count only `with_cascades`. With `compares_all`, all row events count as incomplete.
     """
+    # `with_cascades` is off if the user has given --accept-cascades.
     cascading_keys = _read_cascading_keys(source, mistake) if with_cascades else []
     columns = cache(partial(_read_columns, source))
     found: dict[OriginalTransaction, Collection[TableName]] = {}
@@ -36,6 +37,8 @@ def find_incomplete(
         transaction = original.transaction
         if with_cascades and transaction.removal is not None:
             has_lost_keys |= transaction.removal.drops
+        # A refusal means that the transaction's events are not enough, as for DDL or the statement format. The undo
+        # sets `compares_all` in a second attempt, if it needs the definition of a table before a later migration.
         if transaction.refusal is not None or (compares_all and original.parts):
             found[original] = [name for name in transaction.tables if None not in name]
             continue
@@ -70,6 +73,7 @@ def _read_columns(source: DbaSession, name: TableName) -> Sequence[TableColumn]:
 
 def _lacks(mapped: MappedTable, columns: Sequence[TableColumn]) -> bool:
     """Return whether images lack more than the generated and hidden columns that MariaDB may always leave out."""
+    # A table that no longer exists has no columns, so nothing shows that the absent ones were generated.
     return not columns or any(at in mapped.absent and not column.formula for at, column in enumerate(columns))
 
 
@@ -82,7 +86,7 @@ def _may_cascade(
     if any(any(_keys_to(name, keys)) for name in original.other_tables):  # --table may name only the child
         return True
     for run in mistake.runs(original):
-        if not run.hides_cascades:
+        if not run.hides_cascades:  # foreign_key_checks was off, or MySQL has logged the cascades as row events
             continue
         for key in _keys_to(run.table.map.name, keys):
             cascade = _locate(key, run.table, columns(key.parent))

@@ -76,6 +76,7 @@ def ordered_changes(
                 _enter(db, difference, side, table, [image for run in some for image in run.after or ()])
         if table is None:  # no row differs
             return
+        # Without a key, the difference has all copies of a row whose number of copies has changed.
         if not difference.key and difference.new_rows:
             db.execute(_CANCEL)
         db.executescript(_FIND_WAITS)
@@ -105,6 +106,7 @@ def ordered_rows(difference: Difference, old: RowRun, new: RowRun, tick: Callabl
     if not after:
         yield from _ordered_deletes(difference, table, before)
     elif before and difference.key and not difference.other_keys:
+        # With only one unique key, no update can take a value from another.
         yield from _ordered_by_key(difference, table, before, after)
     else:
         counted = difference._replace(old_rows=len(before), new_rows=len(after))
@@ -154,8 +156,9 @@ def _enter(db: sqlite3.Connection, difference: Difference, side: int, table: Map
     if not difference.old_rows or not difference.new_rows:  # then there are no updates
         return
     for rule, positions in enumerate(difference.other_keys):
-        if table.absent.isdisjoint(positions):
+        if table.absent.isdisjoint(positions):  # the images may lack a generated column of the key
             values = zip(*(_loose_values(table, columns, position) for position in positions), strict=True)
+            # A unique key allows any number of rows with NULL.
             held = ((repr(value), key) for value, key in zip(values, keys, strict=True) if None not in value)
             db.executemany(f"INSERT INTO holders VALUES ({rule}, ?, {side}, ?)", held)
 
@@ -193,6 +196,7 @@ def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
         else:
             db.execute("DELETE FROM pending WHERE key = ?", [key])
         db.execute("INSERT INTO sequence VALUES (?, ?)", (key, sides))
+        # The row has given its old values up, so the updates that take them have one reason less to wait.
         if sides & _OLD:
             takers = "SELECT taker FROM waits WHERE giver = ?"
             db.execute(f"UPDATE pending SET givers = givers - 1 WHERE key IN ({takers})", [key])

@@ -86,8 +86,10 @@ class SpareRecord:
     def read(cls, server: Queries) -> Self | None:
         """Return the server's record, if it has one that is still of use. Raises ServerError."""
         text = server.value(f"SELECT json FROM {_TABLE}") if has_table(server, _TABLE) else ""
+        # The server has no record, or one that this release cannot read.
         with suppress(ValueError, TypeError):
             record: Self = decode(cls, json.loads(text))
+            # The record is of no use once the binlog file with its rows has been purged.
             return record if any(name == record.file for name, _ in read_binlog_files(server)) else None
         return None
 

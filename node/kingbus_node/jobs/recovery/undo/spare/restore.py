@@ -131,6 +131,7 @@ class SpareRestore(ABC):
                     self._find_tables(last, read_definitions(spare), start)
                 self._log_differences(into, plan, last)
 
+            # A plan without tables restores the whole server.
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
             definers = self._affected.definers if loaded else ()  # a whole server has its own accounts
             with standing_in(spare, definers, {str(name.database) for name in loaded}):
@@ -141,7 +142,7 @@ class SpareRestore(ABC):
 
     def _open(self, original: OriginalTransaction, *, before: bool) -> closing[Restore]:
         """Wait until the archive has a transaction, and open its binlogs up to just before it, or just after it."""
-        if original.has_gtid:
+        if original.has_gtid:  # a source without GTIDs has only positions
             target = RestoreTarget(gtid=original.name, before=before)
         else:
             target = RestoreTarget(position=original.start if before else original.end)
@@ -162,6 +163,7 @@ class SpareRestore(ABC):
             wanted = parse_patterns(list(map(quote_table, tables)))
             return select_tables(wanted, self._affected.schema, ignore_case=self._ignores_case, must_exist=False)
         except (OperationError, ValueError) as error:
+            # The replay cannot be filtered to these tables, or one of them is in a system database.
             self._spare.observer.note(Message("The whole server is needed: ", _without_advice(error), "."))
             return None
 
@@ -169,6 +171,7 @@ class SpareRestore(ABC):
         """Compare the tables, and write the rows that differ to a new binlog file of the spare."""
 
         def replay(original: OriginalTransaction, *, before: bool) -> None:
+            # `last` is open already, up to just after the last transaction.
             is_last = original is self._originals[-1] and not before
             with nullcontext(last) if is_last else self._open(original, before=before) as later:
                 into.advance(plan, later, self._serve, self._listen, self._directory)
@@ -207,7 +210,7 @@ class OneByOneRestore(SpareRestore):
     def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
         comparisons = []
         for original in filter(self._affected.tables, self._originals):
-            if original is not self._originals[0]:
+            if original is not self._originals[0]:  # the restore itself has stopped just before the first transaction
                 replay(original, before=True)
             comparisons += self._compare_one(sessions, replay, original)
         return comparisons
@@ -268,9 +271,10 @@ class SeriesRestore(SpareRestore):
         return [] if self.series is None else list(self.series.tables)
 
     def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
-        if self.series is None:
+        if self.series is None:  # no wanted table is affected
             return []
         first = next(filter(self._affected.tables, self._originals))
+        # The earlier transactions reach no wanted table, so they are only replayed.
         if first is not self._originals[0]:
             replay(first, before=True)
         self._spare.observer.step(f"Find the rows that {len(self._originals):,} transactions have changed")
@@ -289,7 +293,7 @@ class SeriesRestore(SpareRestore):
 
 def _without_advice(error: Exception) -> Message:
     """Return why single tables cannot be restored, without the advice that is meant for a user of the restore."""
-    if isinstance(error, ProblemError):
+    if isinstance(error, ProblemError):  # a plain ValueError has no advice
         return replace(error.problem, advice="").message
     return Message(error)
 

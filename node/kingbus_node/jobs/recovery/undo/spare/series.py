@@ -133,6 +133,7 @@ class _RowReader(TransactionReader):
     def _add_xa(self, transaction: Transaction, statement: bytes) -> None:
         """Refuse an XA transaction that has changed a wanted table, or that was prepared before the series."""
         _, verb, xid = statement.split(b" ", 2)
+        # XA COMMIT has its own GTID. It is harmless only if its XA END was seen without a change to a wanted table.
         if transaction.tables or (verb == b"COMMIT" and xid not in self._unrelated_xa):
             self._refuse(transaction, Obstacle.XA, "is an XA transaction")
         if verb == b"END":
@@ -144,7 +145,6 @@ class _RowReader(TransactionReader):
         table.
         """
         is_unrelated = obstacle is Obstacle.NON_TRANSACTIONAL and not transaction.tables
-        if (
-            obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated
-        ):  # `AffectedTableFinder` has judged statements
+        # `AffectedTableFinder` has already judged the statements.
+        if obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated:
             raise NotTraceableError(str(transaction.cannot_undo(obstacle, reason)))

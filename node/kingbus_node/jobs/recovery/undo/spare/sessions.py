@@ -28,6 +28,7 @@ _TICK: Final = 0.2  # seconds
 def end_comparison(spare: DbaSession) -> None:
     """End the connections of a `ComparisonSessions`, whose statements outlive a command that is killed."""
     for lock in _LOCKS:
+        # The connection may have ended by itself meanwhile.
         with suppress(ServerError):
             if holder := spare.value(f"SELECT IS_USED_LOCK('{lock}')"):
                 spare.run(f"KILL {holder}")
@@ -115,7 +116,7 @@ class ComparisonSessions:
         later load may delete. `server_id`: of a source.
         """
         session = self.session
-        if session.dialect.is_mariadb:
+        if session.dialect.is_mariadb:  # a MariaDB GTID names its writer by server_id, and a MySQL GTID by a UUID
             name = f"server_id = {min(read_position(session).writers(), default=server_id)}"
             reset = []
         else:

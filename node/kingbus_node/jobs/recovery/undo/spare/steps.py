@@ -93,6 +93,7 @@ class _SpareWork:
         try:
             self._complete(_Method.AS_SERIES if is_series else _Method.ONE_BY_ONE)
         except NotTraceableError as error:
+            # The difference of the series cannot be divided, as when a statement has changed its tables meanwhile.
             _check_count(self.incomplete, str(error))
             self.context.observer.note(f"The transactions are compared one by one, because {error}.")
             self._complete(_Method.ONE_BY_ONE)
@@ -112,9 +113,10 @@ class _SpareWork:
         """Return whether a record is from the same archive, and covers all the transactions and selected tables."""
         if record.archive != str(self.context.archive_name):
             return False
+        # A record without patterns has all tables, and so serves any selection.
         if record.patterns and list(record.patterns) != self.patterns:
             return False
-        if record.series is None:
+        if record.series is None:  # the earlier run has compared the transactions one by one
             return set(self._events()) <= set(record.events)
         digests = {event_digest(original.event) for original in self.incomplete}
         return digests <= record.series.members.keys() and not _series_obstacle(self.incomplete)
@@ -161,6 +163,7 @@ def complete_from_spare(
     """
     server = request.spare
     assert server is not None
+    # The undo sets `compares_all` in a second attempt, if it needs a table's definition before a later migration.
     incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, compares_all=compares_all)
     if not incomplete:
         return
@@ -211,6 +214,7 @@ def _check_transactions(source: DbaSession, incomplete: _Incomplete) -> None:
     """Refuse before the restore what would be refused after it."""
     for original in incomplete:
         transaction = original.transaction
+        # A spare helps with missing rows and with a DROP or a TRUNCATE, but not with other DDL.
         if transaction.refusal is not None and not spare_helps(transaction):
             raise transaction.refusal
         if transaction.is_prepared:  # its rows change only with a later transaction
@@ -225,9 +229,8 @@ def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Or
     present = {name: table for name in named if (table := read_table(source, name))}
     for name, table in present.items():
         check_kind(named[name], name, table)
-    if any(
-        original.transaction.removal for original in incomplete
-    ):  # only its old definition tells what may follow that
+    # After a DROP or a TRUNCATE, only the table's old definition tells which later DDL is harmless.
+    if any(original.transaction.removal for original in incomplete):
         return
     # Look for later DDL on those tables. For that, a mistake with one change to each of them will do.
     with closing(Mistake()) as sketch:
@@ -250,7 +253,7 @@ def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSes
         try:
             return log_in(logins, address, observer, "--spare-defaults-file", Job.FILL | Job.READ_BINLOG)
         except OperationError as error:
-            if not isinstance(error.__cause__, Refused):
+            if not isinstance(error.__cause__, Refused):  # only a refused login gets this advice
                 raise
             advice = "Give --spare-defaults-file the login of an administrator of the spare server"
             raise OperationError(Message(error.__cause__), Reason.LOGIN, advice=advice) from error
@@ -259,7 +262,7 @@ def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSes
 def _check_binlog(spare: DbaSession) -> None:
     """Refuse a spare server whose binlog is off or has filters."""
     status = read_binlog_status(spare)
-    if status is None or status.filters:
+    if status is None or status.filters:  # there is no status if the server writes no binlog
         remedy = "with --log-bin" if status is None else f"without {' and '.join(status.filters)}"
         raise OperationError(
             f"{spare.address} must log all changes, because the old rows are read from its binlog. Restart it {remedy}",
@@ -280,7 +283,7 @@ def _read_record(
             _read_differences(spare, record, mistake, originals)
         else:
             _trace_series(spare, record, log, mistake, originals)
-    except NotTraceableError:
+    except NotTraceableError:  # the caller then restores the spare again, and compares the transactions one by one
         run_while_read_only(spare, FORGET_RECORD)
         raise
     except BinlogError as error:
@@ -348,6 +351,7 @@ def _warn_of_missing_tables(observer: Observer, mistake: Mistake, originals: Col
         if not original.transaction.removal:
             continue
         for name in original.transaction.tables:
+            # The name in a DROP DATABASE has None for its table.
             if None not in name and (original, str(name).lower()) not in found:
                 observer.note(f"Warning: the restore has no {name} before {original.name}, so it does not return.")
 

@@ -98,11 +98,13 @@ class Tracer:
             before = None if change.before is None else run.table.values(change.before)
             after = None if change.after is None else run.table.values(change.after)
             if table is not None:
+                # A table without differing rows has no table map yet.
                 table.mapped = table.mapped or run.table
                 if before is not None:
                     self._remove(self._find(table, before), transaction)
                 if after is not None:
                     self._write(table, after, transaction)
+            # Nothing is hidden if foreign_key_checks was off, or if MySQL has logged the cascades as row events.
             if before is not None and run.hides_cascades:
                 self._cascade(transaction, name, before, after)
 
@@ -127,7 +129,7 @@ class Tracer:
         """Pass the change of a parent row on to its children, and so on. `after` is None for a delete."""
         for number, reference in self._references_to[parent]:
             rule = reference.on_delete if after is None else reference.on_update
-            if rule not in ("CASCADE", "SET NULL"):
+            if rule not in ("CASCADE", "SET NULL"):  # the other rules, such as RESTRICT, change no child
                 continue
             value = _digest(before, reference.referenced)
             if after and _digest(after, reference.referenced) == value:  # the update has kept the referenced columns
@@ -175,7 +177,7 @@ class Tracer:
         assert version is not None
         self._db.execute("INSERT INTO images VALUES (?, ?)", (version, table.mapped.image(row)))
         for number, columns in table.references.items():
-            if None not in map(row.get, columns):
+            if None not in map(row.get, columns):  # a row with NULL in its foreign key has no parent
                 self._db.execute("INSERT INTO children VALUES (?, ?, ?)", (number, _digest(row, columns), version))
         return version
 
