@@ -148,7 +148,7 @@ def _source(source: Source, response: Mapping[str, object], source_response: Map
         state=_text(source.state) or "connecting",
         error=_text(source.error),
         semi_sync=source.semi_sync if reports_semi_sync else None,
-        lag_seconds=None if source.lag_seconds is None else float(source.lag_seconds),
+        lag_seconds=_seconds(source.lag_seconds),
         configured=tuple(details.settings.endpoints) if reports_endpoints else None,
         settings=settings if isinstance(settings, Mapping) else None,
         missing=_text(details.missing),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import subprocess
 import sys
 from dataclasses import replace
@@ -49,6 +50,16 @@ def test_new_fields_and_states_of_a_later_release_are_accepted():
     server = encode(SERVER) | {"state": "resting", "mood": {}, "rejoin": {"state": "pondering", "promotion": 2}}
     view = node_view(RESPONSE | {"role": "regent", "novelty": [1], "servers": [server]}, {})
     assert (view.role, view.servers[0].state, view.rejoins[0].state) == ("regent", "resting", "pondering")
+
+
+@pytest.mark.parametrize(
+    ("lag", "expected"),
+    [(0, 0.0), (2.5, 2.5), (None, None), (-1, None), (math.nan, None), (math.inf, None), (10**400, None)],
+    ids=["zero", "usual", "unknown", "negative", "nan", "infinite", "too large for a float"],
+)
+def test_source_lag_out_of_range_counts_as_not_reported(lag, expected):
+    view = node_view(RESPONSE | {"source": RESPONSE["source"] | {"lag_seconds": lag}}, {})
+    assert view.source.lag_seconds == expected
 
 
 def test_lists_and_texts_are_limited():
