@@ -38,10 +38,23 @@ _MAX_WARNINGS = 3
 _MAX_MEMBERS = 100
 _MAX_REASONS = 20
 _MAX_REASON_LENGTH = 1000
+_MAX_SOURCE_ITEMS = 100  # of the source's endpoints, and of its warnings
 _MAX_ITEMS = 32  # of any other list
 _MAX_ITEM_LENGTH = 600
 _MAX_POD_NAME_LENGTH = 63
 _MAX_TIMESTAMP = 253402300799  # last second of the year 9999
+
+_USED_ITEMS = {
+    "members": slice(_MAX_MEMBERS),
+    "reasons": slice(_MAX_REASONS),
+    "endpoints": slice(_MAX_SOURCE_ITEMS),
+    "warnings": slice(_MAX_SOURCE_ITEMS),
+    "servers": slice(-_MAX_ITEMS, None),
+    "saved_errant": slice(-_MAX_ITEMS, None),
+    "nodes": slice(-_MAX_ITEMS, None),
+    "foreign": slice(-_MAX_ITEMS, None),
+}
+"""The items that are decoded, by the name of their list. Add a list here before reading it from a decoded type."""
 
 
 def node_view(response: Mapping[str, object], source_response: Mapping[str, object], host: str = "") -> NodeView:
@@ -51,7 +64,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
     release does not send, so `response` itself is asked where the difference matters.
     """
     _check_raft_state(response)
-    status = decode_leniently(Status, _with_short_lists(response))
+    status = decode_leniently(Status, with_short_lists(response))
     raw_servers = dig_list(response, "servers")[-_MAX_ITEMS:]
     return NodeView(
         role=status.role,
@@ -59,7 +72,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         leader=_text(status.leader),
         quorum=status.quorum,
         ready=status.ready,
-        reasons=tuple(reason[:_MAX_REASON_LENGTH] for reason in status.reasons[:_MAX_REASONS]),
+        reasons=tuple(reason[:_MAX_REASON_LENGTH] for reason in status.reasons),
         members=tuple(_member(member, host) for member in status.members),
         source=_source(status.source, response, source_response),
         executed=status.gtid.executed[:MAX_TEXT_LENGTH],
@@ -96,24 +109,29 @@ def bootstrap_warnings(result: BootstrapResult) -> list[str]:
     return [FOR_PLUGIN.message(warning[:MAX_TEXT_LENGTH]) for warning in result.warnings[:_MAX_WARNINGS] if warning]
 
 
+def with_short_lists(response: object) -> object:
+    """Return a JSON value with each list cut to its `_USED_ITEMS`, at any depth. All other lists become empty.
+
+    Decoding blocks the event loop that all clusters share, and takes 0.4 s for the longest list that a node may send.
+    """
+    if not isinstance(response, dict):
+        return response
+    shortened: dict[str, object] = {}
+    for name, value in response.items():
+        if isinstance(value, list):
+            used = value[_USED_ITEMS[name]] if name in _USED_ITEMS else []
+            shortened[name] = [with_short_lists(item) for item in used]
+        else:
+            shortened[name] = with_short_lists(value)
+    return shortened
+
+
 def _check_raft_state(response: Mapping[str, object]) -> None:
     """Refuse a malformed term or member. The operator counts the quorum by them, so no default can stand in."""
     if not isinstance(response.get("term", 0), int):
         raise TypeError("expected a number as the term")
     if not all(isinstance(member, dict) for member in dig_list(response, "members")):
         raise TypeError("expected an object for each member")
-
-
-def _with_short_lists(response: Mapping[str, object]) -> dict[str, object]:
-    """Cut the lists of records down to those that are used, so that a long list takes no time to decode."""
-    return {
-        **response,
-        "members": dig_list(response, "members")[:_MAX_MEMBERS],
-        "servers": dig_list(response, "servers")[-_MAX_ITEMS:],
-        "saved_errant": dig_list(response, "saved_errant")[-_MAX_ITEMS:],
-        "replicas": [],  # they are only counted
-        "losing": [],
-    }
 
 
 def _is_empty(response: Mapping[str, object]) -> bool:
@@ -139,7 +157,7 @@ def _member(member: Member, host: str) -> MemberView:
 
 
 def _source(source: Source, response: Mapping[str, object], source_response: Mapping[str, object]) -> SourceView:
-    details = decode_leniently(SourceDetails, source_response)
+    details = decode_leniently(SourceDetails, with_short_lists(source_response))
     settings = source_response.get("settings")  # stays JSON, because it is compared with the body of a request
     reports_semi_sync = isinstance(dig(response, "source", "semi_sync"), bool)
     reports_endpoints = isinstance(dig(settings, "endpoints"), list)
@@ -159,7 +177,7 @@ def _source(source: Source, response: Mapping[str, object], source_response: Map
 def _protection(protection: Protection | None) -> tuple[str, str] | None:
     if protection is None or not protection.state:
         return None
-    why = FOR_PLUGIN.message("; ".join(protection.reasons[:_MAX_REASONS]))
+    why = FOR_PLUGIN.message("; ".join(protection.reasons))
     return protection.state[:MAX_TEXT_LENGTH], why[:MAX_TEXT_LENGTH]
 
 
@@ -180,7 +198,7 @@ def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
         error=_text(archive.trouble or archive.hole),
         last_backup=_moment(archive.last_backup),
         last_backup_id=_text(archive.last_backup_id),
-        foreign=_text(", ".join(archive.foreign[-_MAX_ITEMS:])),
+        foreign=_text(", ".join(archive.foreign)),
         choices=FOR_PLUGIN.message(archive.choices[:MAX_TEXT_LENGTH]),
         awaits_source=archive.awaits_source,
     )
@@ -246,7 +264,7 @@ def _saved_errant(saved: SavedErrant) -> SavedErrantView:
         server=_brief(saved.server),
         transactions=saved.transactions,
         archive=_brief(saved.archive) if saved.archive else None,
-        nodes=tuple(node[:_MAX_POD_NAME_LENGTH] for node in saved.nodes[-_MAX_ITEMS:]),
+        nodes=tuple(node[:_MAX_POD_NAME_LENGTH] for node in saved.nodes),
     )
 
 

@@ -19,7 +19,7 @@ from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
 from kingbus_operator.kube.client import read
 from kingbus_operator.kube.lenient import decode_leniently
-from kingbus_operator.kube.node_status import MAX_TEXT_LENGTH, bootstrap_warnings, node_view
+from kingbus_operator.kube.node_status import MAX_TEXT_LENGTH, bootstrap_warnings, node_view, with_short_lists
 from kingbus_operator.planning.observed import NodeView
 
 _POLL_TIMEOUT = aiohttp.ClientTimeout(total=3)
@@ -95,7 +95,8 @@ class HttpNodes:
             body |= {"from_archive": True, "archive": archive.name}
         if continue_archive:
             body["continue_archive"] = True
-        result = decode_leniently(BootstrapResult, await self._call(target, "POST", "/v1/init", body))
+        response = await self._call(target, "POST", "/v1/init", body)
+        result = decode_leniently(BootstrapResult, with_short_lists(response))
         if result.fetching:
             raise NodeError(f"{target.host} is still reading the archive")
         return bootstrap_warnings(result)

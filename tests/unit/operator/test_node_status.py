@@ -15,7 +15,7 @@ from kingbus_node.api.cluster import Status
 from kingbus_node.api.failover import ServerHealth
 from kingbus_node.util.typed_json import decode, encode
 from kingbus_operator.kube.lenient import decode_leniently
-from kingbus_operator.kube.node_status import node_view
+from kingbus_operator.kube.node_status import node_view, with_short_lists
 
 SERVER = ServerHealth("db:3306", "source", "up")
 RESPONSE = json.loads(json.dumps(encode(replace(STATUS, servers=[SERVER]))))
@@ -70,6 +70,13 @@ def test_lists_and_texts_are_limited():
     assert [server.server for server in view.servers] == [str(number) for number in range(18, 50)]
     assert (len(view.members), len(view.reasons)) == (100, 20)
     assert (len(view.servers[0].problem), len(view.reasons[0]), len(view.leader)) == (600, 1000, 8192)
+
+
+def test_long_lists_are_cut_at_any_depth_before_they_are_decoded():
+    long = list(range(1000))
+    response = {"silent": long, "verdict": {"findings": long}, "saved_errant": [{"id": "a", "nodes": long}]}
+    expected = {"silent": [], "verdict": {"findings": []}, "saved_errant": [{"id": "a", "nodes": long[-32:]}]}
+    assert with_short_lists(response) == expected
 
 
 def test_operator_loads_only_the_light_parts_of_the_node():
