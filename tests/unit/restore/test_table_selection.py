@@ -73,6 +73,14 @@ def test_tables_that_are_added(history, added: str, checks_keys: bool) -> None:
 @pytest.mark.parametrize(
     ("history", "message"),
     [
+        (
+            [
+                "CREATE PACKAGE BODY p AS FUNCTION f RETURN INT AS BEGIN DELETE FROM t; RETURN 1; END; END",
+                "CREATE PACKAGE BODY IF NOT EXISTS p AS FUNCTION f RETURN INT AS BEGIN RETURN 1; END; END",
+                "INSERT INTO a VALUES (p.f())",
+            ],
+            "0-1-6 .* may call the stored routine d.p",
+        ),
         ([FUNCTION.format("DELETE FROM t"), "INSERT INTO a VALUES (F())"], "0-1-5 .* may call the stored routine d.f"),
         (["CREATE PROCEDURE p() DELETE FROM t", trigger("a", "CALL p"), "INSERT INTO a VALUES (1)"], "routine d.p"),
         (["CREATE VIEW v AS SELECT * FROM t", "DELETE FROM v"], "uses the view d.v"),

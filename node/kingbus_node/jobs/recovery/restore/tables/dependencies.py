@@ -180,10 +180,11 @@ class Dependencies:
         kind = parser.kind
         if parser.skip("BODY"):
             kind += " BODY"
-        parser.skip("IF", "NOT", "EXISTS")
+        # The parser has read IF NOT EXISTS already, except after PACKAGE BODY.
+        keeps_earlier = parser.skip("IF", "NOT", "EXISTS") or parser.if_exists
         name = parser.name()
         bodies = self._routines.setdefault(_lower(name), {})
-        if not parser.if_exists or kind not in bodies:
+        if not keeps_earlier or kind not in bodies:
             bodies[kind] = _body(parser, sql, name.database)
 
     def _create_trigger(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
