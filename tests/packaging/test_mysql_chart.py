@@ -66,6 +66,7 @@ def test_wrong_my_cnf_reaches_only_new_pods_which_check_it_first() -> None:
         ("application.database=a`b", "database"),
         ("application.user=root", "user"),
         ("archive.backups.schedule=@daily", "url"),
+        ("archive.url=", "url"),
         ("kingbus.spec.access.users[0].tables=null", "tables"),
     ],
 )
