@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.failover import Candidate
+from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -217,8 +218,7 @@ def _release_binlogs(
     keys = [one.identity for one in known if one.address == str(server)]
     if session is not None:
         keys.append(read_identity(session).key)
-    # A reader's ID is its UUID, or for MariaDB "server-" and its server_id.
-    ids = {key.removeprefix("uuid:").replace("server_id:", "server-") for key in keys}
+    ids = {replica_id(key) for key in keys}
     addresses = resolve(server)
     for reader in cluster.readers:
         if reader.id not in ids and (Address.parse(reader.host).host, reader.report_port) not in addresses:
