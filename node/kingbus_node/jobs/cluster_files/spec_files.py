@@ -171,6 +171,7 @@ class SpecFiles(ClusterFiles):
         name = f"{USERS_DIRECTORY}/{USERS}"
         content = self._first.get(name) if first else self.read(Path(name))
         listed = parse_yaml(decode_text(content or b"")).value
+        # A spec without users has an empty list. Anything else is a file that a command has deleted or emptied.
         return {entry["user"]: entry for entry in listed} if isinstance(listed, list) else {}
 
     def _renames(self) -> dict[str, str]:

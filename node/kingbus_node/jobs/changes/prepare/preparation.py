@@ -380,8 +380,11 @@ class _Preparation:
     def _plan_semi_sync(self, reader: NodeAccount, admin: NodeAccount | None, *, is_new: bool) -> None:
         """Leave the source's semi-sync to the other replicas that serve it.
 
-        Failover would take it over, so it is refused, unless it already manages the source. Without failover, a new
-        cluster is set not to acknowledge, and the user learns what the cluster will do.
+        Failover, for which there is an `admin` account, would take it over. So failover is refused if the source has
+        semi-sync replicas, even if they are the candidates, unless it already manages the source.
+
+        Without failover, a new cluster is set not to acknowledge. A running one keeps its settings, because it stops
+        acknowledging by itself once it has seen enough other replicas. The user learns what the cluster will do.
         """
         source = self._source
         user = None if is_new else reader.user

@@ -208,7 +208,7 @@ def _attempt_backup(
 
 
 def _choose_server(context: JobContext, catalog: ArchiveCatalog, kind: BackupKind) -> tuple[Address, Login]:
-    """Return a server of the cluster that can be backed up in this way, and the login for it."""
+    """Return a replica that can be backed up in this way, or else the source, which is not checked, and its login."""
 
     def check(server: Address, login: Login) -> None:
         _check_server(catalog, context.client, login, server, kind)
@@ -216,7 +216,9 @@ def _choose_server(context: JobContext, catalog: ArchiveCatalog, kind: BackupKin
             Dump(login, server)  # checks the account
 
     assert kind is not BackupKind.COMMAND  # only the user knows which server a command backs up
-    return choose_server(context, check, Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT)
+    # A replica is passed over if the login lacks this job's privileges there.
+    job = Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT
+    return choose_server(context, check, job)
 
 
 @contextlib.contextmanager
