@@ -59,7 +59,7 @@ def test_openapi_schemas_keep_their_names_and_fields():
 
 
 def test_status_problems_keep_their_codes():
-    assert set(PROBLEM_CODES.read_text().split()) <= {code.value for code in ProblemCode}
+    assert set(PROBLEM_CODES.read_text().split()) == {code.value for code in ProblemCode}
 
 
 @pytest.mark.parametrize(

@@ -20,9 +20,11 @@ The response types and the client are in `api`. Those of status and health are i
 
 To add a problem to the status:
 
-1. Add its code, with a docstring, to `api.problem_codes`.
+1. Add its code, with a docstring, to `api.problem_codes`, and pin it in
+   ``tests/compatibility/data/problem-codes.txt``.
 2. Yield a ``StatusProblem`` from a check in `health`, or in `peers` if it compares the responses of several nodes.
-   Build a command in its advice with ``suggest``.
+   A check in `health` sees one node's status, with only that node's replicas. Give ``nodes`` for a problem of that
+   node. Build a command in its advice with ``suggest``.
 3. Only if the status lacks the fact that you need: add a field with a default to `api.cluster` or a type that it uses,
    fill it in `backend`, and describe it in `descriptions`.
 4. Add a case to ``tests/unit/admin/test_health.py``, and a line to ``CHANGELOG.md``.

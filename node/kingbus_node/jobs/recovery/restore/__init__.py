@@ -22,6 +22,7 @@ must then equal the next backup.
 `choose_data`    decides whether the server keeps its data or gets a backup; `choose_dump` searches the backups
 `destination`    refuses a server that is in use, or has data that must not be lost
 `existing_data`  checks whether a replay can continue from the server's data
+`start`          finds the binlog file and the GTIDs at which the replay starts
 `contents`       tells where a run begins or resumes; pure
 `into`           the steps of each kind of plan
 `record`         the journal of an unfinished restore; `cloned` carries it across a clone's restart
@@ -43,20 +44,22 @@ To add an option to ``restore --into``, as ``--connections`` shows:
    `RestoreRequest`. If it names a local file or directory, also list it in `cli.kubectl.arguments`.
 2. In `plan`, add a field with a default to `RestoreRequest`. ``backup verify`` and ``binlogs undo`` make requests too,
    and keep that default. Each plan has its request, so `job` needs no change.
-3. Read the field where it acts: in `choose_data` or `choose_dump` for the choice of the backup, in `destination` for a
-   refusal, in `planner` for the server's temporary settings, and in `into` or `replay` for a step.
+3. Read the field where it acts: in `choose_data` or `choose_dump` for the choice of the backup, in `destination` to
+   refuse a server for its state, in `planner` to refuse a plan or to change the server's temporary settings, and in
+   `into` or `replay` for a step. If a clone fails, `job` plans once more, with a dump.
 4. If the printed plan or the result should show it, change `cli.restore_into`.
 5. Only if a resumed run must know its earlier value, add a field to the journal in `record`. Make it sparse, because
    earlier releases refuse a journal with a field that they do not know.
 6. Describe it in ``docs/reference/restore.md`` and CHANGELOG.md, run ``make docs`` for ``docs/reference/cli.md``, and
-   test it in ``tests/integration/restore/test_restore_into.py``.
+   test it in ``tests/integration/restore/test_restore_into.py``. A test without servers can take an archive from
+   ``tests/unit/restore/histories.py``.
 
 A new kind of target goes into `cli.restore`, `target.RestoreTarget` with its search, and `cold_target` instead. No
 option goes into `script`, `script_checks` or `script_settings`.
 
 Tests: ``tests/unit/restore/``, ``tests/integration/restore/``.
 
-- ``--into``: ``tests/integration/restore/test_restore_into.py``, ``tests/unit/copies/``
+- ``--into``: ``tests/integration/restore/test_restore_into.py``
 - The right server, and an exact replay: ``tests/integration/restore/test_right_server.py``,
   ``tests/integration/restore/test_same_replay.py``
 - Cold storage: ``tests/unit/restore/test_cold_storage.py``
