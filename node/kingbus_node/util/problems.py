@@ -1,8 +1,8 @@
 """A problem is data until it is printed.
 
 A `Problem` says what is wrong, why, and what to do. Its commands are `Suggestion` parts of a `Message`. The code that
-finds a problem does not know who will read it, so only the program that shows it calls `render`, with its reader's
-`Spelling`. ``str`` gives the neutral form, which goes into logs and into the text fields of JSON.
+finds a problem does not know who will read it, so only the program that shows it calls `Message.render`, with its
+reader's `Spelling`. ``str`` gives the neutral form, which goes into logs and into the text fields of JSON.
 
 To add to a problem, put it into another one as its cause, or into a `Message`. To use a part of it, read that field.
 Never cut its text apart.
@@ -92,9 +92,6 @@ class Problem:
             return facts
         separator = ": " if str(self.advice)[0].islower() else ". "
         return Message(facts, separator, self.advice)
-
-    def render(self, spelling: Spelling) -> str:
-        return self.message.render(spelling)
 
     def __str__(self) -> str:
         return str(self.message)

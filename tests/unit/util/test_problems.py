@@ -33,7 +33,9 @@ def test_command_stays_typed_inside_another_error():
     outer = OperationError("cannot retire db1", cause=inner)
     assert outer.problem.cause.code == Reason.IN_USE
     assert Message("Error: ", outer).commands == [STATUS]
-    assert outer.problem.render(FOR_PLUGIN) == "cannot retire db1: db1 is the source. See `kubectl kingbus status`"
+    assert (
+        outer.problem.message.render(FOR_PLUGIN) == "cannot retire db1: db1 is the source. See `kubectl kingbus status`"
+    )
 
 
 def test_command_in_a_nodes_text_is_spelt_for_the_reader():

@@ -29,7 +29,6 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
 from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
-from kingbus_node.jobs.changes.candidates.unfinished import unfinished_error
 from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
@@ -40,7 +39,7 @@ from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import find_account
-from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.journal import Command, unfinished_command, unfinished_error
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
@@ -275,7 +274,7 @@ class _Addition:
             if command is Command.ADD:  # this job continues that fill
                 return _Contents.PHYSICAL_COPY if is_being_attached(session) else _Contents.HALF_FILLED
             if command is not None:
-                raise unfinished_error(command, self._server, "Run that command again")
+                raise unfinished_error(command, self._server, advice="Run that command again")
             channels = read_channels(session)
             if not channels and is_empty(session):
                 refuse_if_in_use(session, session.variables(), (), Use.FENCED)

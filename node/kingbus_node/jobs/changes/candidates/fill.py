@@ -17,14 +17,13 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.markers import replace_command
-from kingbus_node.jobs.changes.candidates.unfinished import unfinished_error
 from kingbus_node.jobs.changes.node_accounts import set_up_node_accounts
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.add import AddReplicaResult, backup_or_source
 from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.journal import Command, unfinished_command, unfinished_error
 from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -96,7 +95,7 @@ def _refuse_data(session: DbaSession) -> None:
     if command is Command.ADD and not is_being_attached(session):
         return
     if command is not None:
-        raise unfinished_error(command, name, "Run it again")
+        raise unfinished_error(command, name, advice="Run it again")
     if not is_empty(session):
         raise OperationError(
             f"{name} has data, in {list_some(list_databases(session), 3)}, so it was not changed",

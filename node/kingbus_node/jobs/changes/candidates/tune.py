@@ -12,11 +12,10 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.parallel_change import lacking_option_lines, plan_set_up
-from kingbus_node.jobs.changes.candidates.unfinished import unfinished_error
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
-from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -48,7 +47,7 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
         raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
     with _session(context, request.server) as session, _session(context, cluster.source) as source:
         if command := unfinished_command(session):
-            raise unfinished_error(command, request.server, "Run that command again")
+            raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(request.server):
             change = plan_set_up(session, overrides=True)
             lines = lacking_option_lines(session, change)
