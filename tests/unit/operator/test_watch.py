@@ -7,6 +7,7 @@ import threading
 
 from aiohttp import web
 from kubernetes.aio.client import Configuration
+from support.kube.api import eventually
 
 from kingbus_operator.api import API_VERSION, GROUP, KIND, PLURAL, VERSION
 from kingbus_operator.shell import watch as module
@@ -79,12 +80,12 @@ def test_namespace_without_a_role_neither_stops_nor_restarts_the_other_watches(m
     server = WatchServer()
     server.forbidden.add("lost")
 
+    async def has_retried_often():
+        return server.refusals > 20
+
     async def scenario():
         assert await server.queued.get() == ("shop", "orders")
-        for _ in range(6000):
-            if server.refusals > 20:
-                break
-            await asyncio.sleep(0.01)
+        await eventually(has_retried_often)
         server.forbidden.clear()
         assert await server.queued.get() == ("lost", "orders")
 
