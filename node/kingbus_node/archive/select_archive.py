@@ -60,7 +60,7 @@ class _Archive(NamedTuple):
 
 
 class _Survey(NamedTuple):
-    """What the directories at a URL have turned out to be. The mappings go by the name of the archive."""
+    """The archives found at a URL, sorted by whether they can be read. The keys are their names."""
 
     readable: dict[str, _Archive]
     cold: dict[str, ColdObjectError]  # those whose newest object is in cold storage

@@ -2,8 +2,8 @@
 
 The phrases are those that the releases send, so they must not change.
 
-This is the only module that takes a problem's text apart. Besides the text of older nodes, `read_problem` and
-`without_cause` get those fields of the status that no release sends with parts, such as ``protected.reasons``.
+Besides the text of older nodes, `read_problem` and `without_cause` get those fields of the status that no release
+sends with parts, such as ``protected.reasons``.
 """
 
 from __future__ import annotations

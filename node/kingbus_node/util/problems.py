@@ -98,7 +98,7 @@ class Problem:
 
 
 AnyCause: TypeAlias = Text | Problem | BaseException
-"""What may be given as the cause of an error."""
+"""The types that an error takes as its cause."""
 
 
 class ProblemError(Exception):

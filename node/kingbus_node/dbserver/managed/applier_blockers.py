@@ -100,7 +100,7 @@ class ApplierWatch:
         if not waits_for_table and not now.is_waiting_for_row:
             self._first = None
             return None
-        # The wait begins anew whenever the applier has made progress.
+        # The wait starts again whenever the applier has made progress.
         if self._first is None or self._first.executed != executed:
             self._first = now
         if not waits_for_table and now.changed_rows != self._first.changed_rows:

@@ -39,7 +39,7 @@ class DirectDrainResult:
 
 
 class _Failover(Enum):
-    """What the cluster has said about its failover."""
+    """The state of failover, as the cluster has reported it."""
 
     UNKNOWN = auto()  # it has not responded
     OFF = auto()

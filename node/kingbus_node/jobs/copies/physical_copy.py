@@ -108,7 +108,7 @@ def _refuse_if_running(session: DbaSession, channels: Sequence[ChannelStatus]) -
 
 def _may_delete(channel: ChannelStatus, cluster: ClusterView, history: History) -> bool:
     """Return whether a stopped channel is that of an ordinary replica of this cluster, and has come with the copy."""
-    if channel.name or channel.delay:  # somebody has set it up for another purpose
+    if channel.name or channel.delay:  # the DBA has set it up for another purpose
         return False
     return history is History.PROVEN or channel.address in (cluster.source, *cluster.nodes)
 

@@ -266,7 +266,7 @@ class _Planner:
         return ContinueWithCopy(earlier, gtids)
 
     def _refuse_added_data(self, earlier: ReplicaJournal) -> None:
-        """Refuse to fill a server again if somebody has created a database on it since the interrupted fill."""
+        """Refuse to fill a server again if a database has been created on it since the interrupted fill."""
         session = self._session
         if earlier.phase is Phase.REPLAYING and not self._cluster.errant_gtids(session, read_position(session)):
             return  # its new databases have come through replication

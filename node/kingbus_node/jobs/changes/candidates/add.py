@@ -113,7 +113,7 @@ def add_candidate(context: JobContext, request: AddCandidateRequest) -> AddCandi
 
 
 class _Contents(Enum):
-    """What the server holds when the job begins, which decides the steps."""
+    """The server's contents when the job begins, which decide the steps."""
 
     EMPTY = auto()
     HALF_FILLED = auto()  # an earlier fill was interrupted, so its accounts and tables tell nothing yet

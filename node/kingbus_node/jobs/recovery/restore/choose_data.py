@@ -66,8 +66,11 @@ class DataChooser:
         skipped: list[str],
         end: ExecutedSet,
     ) -> None:
-        """`skipped` are the GTIDs to leave out, and `end` the source's GTIDs at the target. `cold` is told each choice,
-        so that it can name all the objects to thaw if a later step fails.
+        """Keep the facts on which the choice depends.
+
+        :param cold: records each chosen backup, so that it can name all the objects to thaw if a later step fails
+        :param skipped: the GTIDs to leave out
+        :param end: the source's GTIDs at the target
         """
         self._restore = restore
         self._session = session

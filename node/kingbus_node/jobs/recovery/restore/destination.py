@@ -62,7 +62,7 @@ class Destination:
 
     @property
     def unfinished(self) -> UnfinishedRestore | None:
-        """What an earlier run has left on the server, if there was one."""
+        """The records that an earlier run has left on the server, if there was one."""
         return None if self.journal is None else UnfinishedRestore(self.journal, self.clone_note)
 
     def _journal_of_clone(self, note: CloneNote) -> RestoreJournal:

@@ -235,7 +235,7 @@ class RestoreInto:
         preparation = plan.preparation
         if preparation.journal is not None and preparation.journal.tables != record.tables:
             FillReport().save(session)  # the same backup's other tables must not pass for a finished load
-        has_inventory = False  # by which a later run tells the restore's objects from somebody else's
+        has_inventory = False  # by which a later run tells the restore's objects from other clients'
         try:
             change_settings(session, record, preparation.settings)
             record_databases(session, preparation.foreign)

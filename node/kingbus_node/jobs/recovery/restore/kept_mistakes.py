@@ -67,7 +67,7 @@ class _Table:
 
 
 class _ChangedRow(NamedTuple):
-    """What is known of a row that a skipped transaction has changed. It is stored under a digest of the row's key."""
+    """The state of a row that a skipped transaction has changed. It is stored under a digest of the row's key."""
 
     columns: str  # the positions of the changed columns, as a JSON list
     earlier: bytes | None  # a digest of their values before the change, if the log has those

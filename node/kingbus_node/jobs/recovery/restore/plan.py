@@ -134,7 +134,7 @@ class Preparation:
     """Says in which state the server was found, and which of its global variables change until the restore ends.
 
     :ivar unfinished: what an earlier run has left, if there was one
-    :ivar foreign: the objects that somebody else has created since that run. The plan deletes none of them
+    :ivar foreign: the objects that other clients have created since that run. The plan deletes none of them
     :ivar variables: the global variables as they are now
     :ivar working_settings: the changes with which the server accepts all that the source did, and applies it quickly
     :ivar exact_settings: the changes without which the replay could silently give other rows than the source had

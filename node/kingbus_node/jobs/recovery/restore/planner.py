@@ -147,7 +147,7 @@ class RestorePlanner:
         check_fixed_settings(self._session, server.variables, self._source_variables(), self._restore.state.timestamp)
 
     def _check_foreign_data(self, choice: DataChoice) -> list[TableName]:
-        """Return the objects that somebody else has created since an earlier run. Refuse to delete them."""
+        """Return the objects that other clients have created since an earlier run. Refuse to delete them."""
         foreign = self._server.foreign_data("" if choice.backup is None else choice.backup.name)
         # A load empties the server, and a restore of some tables ends by dropping all others.
         if choice.backup is not None or choice.tables is not None:

@@ -133,7 +133,7 @@ class _Transaction(NamedTuple):
 
 
 class _AroundTime(NamedTuple):
-    """What a scan of the log has found around a target time.
+    """The transactions that a scan of the log has found around a target time.
 
     :ivar last: the last transaction that was committed by then
     :ivar following: the first that was committed later; None if the searched entries end before one

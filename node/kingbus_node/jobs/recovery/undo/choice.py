@@ -197,7 +197,7 @@ class _Columns(NamedTuple):
 class ChosenChanges(Mistake):
     """The chosen changes of a mistake that have yet to be undone, in a temporary file of their own. Call `fill` first.
 
-    The steps are numbered anew. But each change keeps its number within its part, because savepoints record those.
+    The steps are numbered again. But each change keeps its number within its part, because savepoints record those.
     """
 
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:

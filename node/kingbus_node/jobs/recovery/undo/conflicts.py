@@ -106,7 +106,7 @@ class ConflictFile:
             file.writelines(json.dumps(change._asdict(), ensure_ascii=False).encode() + b"\n" for change in changes)
 
     def _earlier_lines(self) -> Iterator[bytes]:
-        """Yield the saved lines about changes that earlier runs have got past. This run judges the others anew."""
+        """Yield the saved lines about changes that earlier runs have got past. This run judges the others again."""
         # There is no file unless this run or an earlier one has saved conflicts.
         with suppress(FileNotFoundError), self.path.open("rb") as file:
             for line in file:

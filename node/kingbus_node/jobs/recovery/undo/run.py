@@ -62,7 +62,7 @@ class NamedTransactions(NamedTuple):
 
 
 class WorkLeft(Enum):
-    """What a run still has to do, after any earlier runs that were interrupted."""
+    """The work that is left for a run, after any earlier runs that were interrupted."""
 
     NOTHING = auto()
     DEFINITIONS = auto()  # no rows, but dropped tables to create or AUTO_INCREMENT counters to raise

@@ -55,7 +55,7 @@ class LoggedRows:
 def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
     """Return the table map of a comparison's work table, under the name of the table that was compared."""
     logged = MappedTable(definition, TableMap.parse(definition, flavor))
-    if logged.map.name.database != SCHEMA:  # somebody else has written to the spare server during the comparison
+    if logged.map.name.database != SCHEMA:  # another client has written to the spare server during the comparison
         raise BinlogError(f"expected the changed rows of {name}, found a write to {logged.map.name}")
     return logged.renamed(name)
 

@@ -99,7 +99,7 @@ class _SpareWork:
             self._complete(_Method.ONE_BY_ONE)
 
     def _complete(self, method: _Method) -> None:
-        """Give the mistake the differences that an earlier run has left on the spare, or else find them anew."""
+        """Give the mistake the differences that an earlier run has left on the spare, or else find them again."""
         record = SpareRecord.read(self.spare)
         if record is not None and self._is_reusable(record):
             self.context.observer.note(
