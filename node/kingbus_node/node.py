@@ -82,6 +82,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import audit, logging_setup
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.startup import raise_open_file_limit
 from kingbus_node.util.suggestions import suggest
@@ -336,12 +337,12 @@ class Node:
         found = self.backend.find(None, gtid)
         return found.file, found.position
 
-    def _empty_node_advice(self) -> str:
+    def _empty_node_advice(self) -> Text:
         if self._bootstrap is not None and (step := self._bootstrap.progress):
-            return f"{suggest('init --from-archive')} is running: {step}"
+            return Message(suggest("init --from-archive"), f" is running: {step}")
         return "" if self._existing is None else self._existing.advice()
 
-    def _init_warnings(self) -> Sequence[str]:
+    def _init_warnings(self) -> Sequence[Text]:
         return self._existing.warnings() if self._existing is not None and self._cluster.is_new else ()
 
     def _start_raft(self) -> Cluster:

@@ -12,6 +12,7 @@
 `health`             finds the problems that ``kingbus status`` reports
 `peers`              merges the status of all nodes, and finds the problems that show only then
 `problems`           formats errors as RFC 9457 problem details; it has nothing to do with the problems of the status
+`responses`          writes JSON responses, with the commands in their texts as words if the client asks for that
 `page`               serves the status page, ``page.html``
 `metrics`            the Prometheus metrics; the alert rules and the dashboard are in ``deploy/monitoring/``
 `archive_bootstrap`  bootstraps a cluster from an archive

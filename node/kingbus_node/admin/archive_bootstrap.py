@@ -48,7 +48,7 @@ from kingbus_node.store.metadata import Changes, ContinuedArchive, Metadata, Par
 from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.restore.bootstrap")  # a public name
@@ -266,16 +266,16 @@ def _end_time(catalog: ArchiveCatalog, end: LogState) -> float:
     return min(filter(None, (max(times, default=0) / 1000, end.timestamp)), default=0)
 
 
-def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
+def _warnings(config: Config, state: LogState, timestamp: float) -> list[Text]:
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(timestamp))
     extent = (
         f"the archive ends at {when}, {max(0.0, time.time() - timestamp):.0f} s ago. Later transactions must come "
         f"from {settings.first_endpoint(config, state.metadata)}; if that server is lost too, they may be lost even if "
         "they were acknowledged"
     )
-    warnings = [extent]
+    warnings: list[Text] = [extent]
     if state.metadata.settings.stopped:
         source = settings.first_endpoint(config, state.metadata)
         advice = describe_choices(config, state.metadata) or Message("To resume, run ", suggest("source start"))
-        warnings.append(f"replication is stopped. The last known source is {source}. {advice}")
+        warnings.append(Message(f"replication is stopped. The last known source is {source}. ", advice))
     return warnings

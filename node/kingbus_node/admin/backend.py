@@ -47,7 +47,8 @@ from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.problems import Message, Problem
+from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.stored_messages import read_message
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
@@ -119,7 +120,7 @@ class NodeBackend:
         """Put this node's configuration and users files into effect now. Raises ``CommandRejected``."""
         status = self.watcher.reload()
         if status.error:
-            raise CommandRejected(f"{self.config.node.name} keeps its previous configuration: {status.error}")
+            raise CommandRejected(f"{self.config.node.name} keeps its previous configuration", cause=status.error)
         self.failover.topology.await_round()
         if problem := self.users_file.await_current():
             raise CommandRejected(f"{self.config.node.name} keeps its previous users: {problem}")
@@ -129,7 +130,7 @@ class NodeBackend:
         """Yield why this node cannot serve replicas; nothing if it is ready."""
         return map(str, self._typed_unready_reasons())
 
-    def _typed_unready_reasons(self) -> Iterator[str | Problem]:
+    def _typed_unready_reasons(self) -> Iterator[Text | Problem]:
         """Yield a reason as a problem if it has a cause, so that the status can state that cause only once."""
         if self.is_stopping():
             yield "the node is stopping"
@@ -183,7 +184,7 @@ class NodeBackend:
             ),
             ready=not reasons,
             version=__version__,
-            reasons=[str(reason) for reason in reasons],
+            reasons=[Message(reason) for reason in reasons],
             reason_parts=[ProblemParts.of(reason) for reason in reasons if isinstance(reason, Problem)],
             suspended=cluster.suspended,
             waiting_for=cluster.waiting_for,
@@ -251,7 +252,7 @@ class NodeBackend:
             last_verification=_verification_view(stored.last_verification),
             foreign=undecided_archives(metadata),
             awaits_source=metadata.awaits_source,
-            choices=str(describe_choices(self.config, metadata)),
+            choices=describe_choices(self.config, metadata),
         )
 
     def is_primary(self, server: str) -> bool:
@@ -265,7 +266,7 @@ class NodeBackend:
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)
 
-    def stale_reason(self) -> str | None:
+    def stale_reason(self) -> Text | None:
         """Return why this node's data may be out of date, or None if it is caught up with a quorum."""
         return BLOCKED if self.cluster.is_blocked else self.lease.unready_reason()
 
@@ -369,5 +370,5 @@ def _verification_view(record: VerificationRecord | None) -> BackupVerification 
     if record is None:
         return None
     return BackupVerification(
-        record.backup, record.compared_with, record.outcome.value, record.finished, record.problem
+        record.backup, record.compared_with, record.outcome.value, record.finished, read_message(record.problem)
     )

@@ -19,14 +19,15 @@ from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.query_handlers import QueryHandlers, json_response
+from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.responses import json_response, typed_response
 from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.util.adapters import adapter
+from kingbus_node.util.adapters import to_json_value
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 _THREADS = 8
@@ -63,7 +64,7 @@ class CommandHandlers:
             return problem(HTTPStatus.BAD_REQUEST, f"microseconds={fraction}: expected a whole number below 1000000")
         timestamp = None if when is None else int(when) + int(fraction) / 1e6
         position = await self._run(request, lambda: self._node.find(timestamp, gtid))
-        return json_response(BinlogPosition, position)
+        return typed_response(request, BinlogPosition, position)
 
     async def init(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.BootstrapRequest)
@@ -85,14 +86,14 @@ class CommandHandlers:
                 created = self._commands.bootstrap(body.cluster_id, body.disk, body.voters)
             return BootstrapResult(created.cluster_id, str(created.incarnation), warnings=created.warnings)
 
-        return json_response(BootstrapResult, await self._run(request, bootstrap))
+        return typed_response(request, BootstrapResult, await self._run(request, bootstrap))
 
     async def reload(self, request: web.Request) -> web.Response:
-        return json_response(ConfigStatus, await self._run(request, self._node.reload))
+        return typed_response(request, ConfigStatus, await self._run(request, self._node.reload))
 
     async def repair(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RepairRequest)
-        return json_response(RepairResult, await self._run(request, lambda: self._node.repair(body.segment)))
+        return typed_response(request, RepairResult, await self._run(request, lambda: self._node.repair(body.segment)))
 
     # Routes that are forwarded to the leader
 
@@ -108,14 +109,14 @@ class CommandHandlers:
         to = (await bodies.read_body(request, bodies.Transfer)).to
         return web.json_response({"leader": await self._run(request, lambda: self._commands.transfer(to))})
 
-    async def source(self, _request: web.Request) -> web.Response:
+    async def source(self, request: web.Request) -> web.Response:
         """Return the source's settings and status. Avoids the command threads, which may all be blocked for long."""
-        return json_response(SourceDetails, await asyncio.to_thread(self._commands.source))
+        return typed_response(request, SourceDetails, await asyncio.to_thread(self._commands.source))
 
     async def set_source(self, request: web.Request) -> web.Response:
         changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
         details = await self._run(request, lambda: self._commands.set_source(changes))
-        return json_response(SourceDetails, details)
+        return typed_response(request, SourceDetails, details)
 
     async def stop_source(self, request: web.Request) -> web.Response:
         return await self._run_no_content(request, self._commands.stop_source)
@@ -132,25 +133,25 @@ class CommandHandlers:
                 body.changes(), force=body.force, accept_purged=body.accept_purged, reset_log=reset_log
             ),
         )
-        return json_response(SourceDetails, details)
+        return typed_response(request, SourceDetails, details)
 
-    async def primary(self, _request: web.Request) -> web.Response:
-        return json_response(Primary, await asyncio.to_thread(self._commands.primary))
+    async def primary(self, request: web.Request) -> web.Response:
+        return typed_response(request, Primary, await asyncio.to_thread(self._commands.primary))
 
-    async def serving(self, _request: web.Request) -> web.Response:
-        return json_response(Serving, await asyncio.to_thread(self._commands.serving))
+    async def serving(self, request: web.Request) -> web.Response:
+        return typed_response(request, Serving, await asyncio.to_thread(self._commands.serving))
 
     async def promote(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.Promotion)
         promoted = await self._run(
             request, lambda: self._commands.promote(body.to, accept_loss=body.accept_loss, dry_run=body.dry_run)
         )
-        return json_response(PromotionResult, promoted)
+        return typed_response(request, PromotionResult, promoted)
 
     async def drain(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.DrainRequest)
-        return json_response(
-            DrainResult, await self._run(request, lambda: self._commands.drain(body.server, body.undo))
+        return typed_response(
+            request, DrainResult, await self._run(request, lambda: self._commands.drain(body.server, body.undo))
         )
 
     async def rejoin(self, request: web.Request) -> web.Response:
@@ -161,7 +162,7 @@ class CommandHandlers:
     async def check_rejoin(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RejoinCheckRequest)
         check = partial(self._commands.check_rejoin, body.server, body.identity, str(body.server_id))
-        return json_response(RejoinCheck, await self._run(request, check))
+        return typed_response(request, RejoinCheck, await self._run(request, check))
 
     async def record_comparison(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.ComparisonRequest)
@@ -184,26 +185,28 @@ class CommandHandlers:
         outcome = await self._run(request, lambda: self._commands.purge(body.to, body.before, dry_run=body.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         if outcome is None or not outcome.purged:
-            return json_response(PurgeResult, PurgeResult(0, None, purged, held=0 if outcome is None else outcome.held))
+            return typed_response(
+                request, PurgeResult, PurgeResult(0, None, purged, held=0 if outcome is None else outcome.held)
+            )
         removed = list(itertools.takewhile(lambda file: file.name != outcome.oldest, files))
         names = [file.name for file in removed]
         size = sum(file.size for file in removed)
         result = PurgeResult(outcome.purged, outcome.oldest, purged, held=outcome.held, names=names, bytes=size)
-        response: dict[str, object] = adapter(PurgeResult).dump_python(result, mode="json")
+        response: dict[str, object] = to_json_value(PurgeResult, result)
         status = await self._queries.merged_status(request, local_only=False, disconnected=True)
         response |= {
             "cut_off": stranded_replicas(status, removed),
             "silent": status["silent"],
             "archive": _archive_url(status),
         }
-        return web.json_response(response)
+        return json_response(request, response)
 
     async def _free_disk(self, request: web.Request, body: bodies.PurgeRequest) -> web.Response:
         free = partial(self._commands.free_disk, body.to, body.before, dry_run=body.dry_run)
         freed = await self._run(request, free)
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         url = _archive_url(await self._queries.merged_status(request, local_only=False, disconnected=False))
-        return json_response(PurgeResult, PurgeResult(0, None, purged, archive=url, freed_bytes=freed))
+        return typed_response(request, PurgeResult, PurgeResult(0, None, purged, archive=url, freed_bytes=freed))
 
     async def _run_no_content(self, request: web.Request, work: Callable[[], None]) -> web.Response:
         await self._run(request, work)

@@ -44,7 +44,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.tokens import TokenError, TokenFile
 from kingbus_node.util.waiting import polling
@@ -96,7 +96,7 @@ class AdminCommands:
         retention: RetentionController,
         switcher: SourceSwitcher,
         failover: FailoverController,
-        init_warnings: Callable[[], Sequence[str]],
+        init_warnings: Callable[[], Sequence[Text]],
         table_filters: Callable[[], Mapping[str, TableFilter]],
     ) -> None:
         """`init_warnings` returns the warnings for when a new, empty cluster starts on this node."""

@@ -17,6 +17,7 @@ from kingbus_node.api.failover import ServerHealth
 from kingbus_node.api.findings import Finding, StatusProblem, merge, problems_of, summarize
 from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.api.typed_messages import decode_messages
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.monitor import MAX_LAG
@@ -29,6 +30,7 @@ from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
 from kingbus_node.util import older_nodes
 from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import encode
 
@@ -84,15 +86,16 @@ def combine(reports: Iterable[object], extra: Sequence[StatusProblem] = ()) -> H
 def to_rpc(health: Health, request: object) -> list[Json]:
     """Encode the leader's health as an RPC response, for a node that cannot reach the leader's admin API."""
     if request != WITH_FINDINGS:
-        return [health.state, health.text]
-    return [health.state, health.text, encode(health.findings)]
+        return [health.state, str(health.text)]
+    return [health.state, str(health.text), encode(health.findings)]
 
 
 def from_rpc(response: object) -> Health | None:
     """Decode the health that `to_rpc` encoded, with or without findings. Return None if the response is invalid."""
     match response:
-        case ["healthy" | "degraded" | "down" as state, str(text), *findings]:
-            return combine([{"state": state, "text": text, "findings": findings[0] if findings else []}])
+        case ["healthy" | "degraded" | "down" as state, str(text), *rest]:
+            findings = decode_messages(rest[0]) if rest else []
+            return combine([{"state": state, "text": text, "findings": findings}])
         case _:
             return None
 
@@ -102,7 +105,7 @@ def _health(state: HealthState, problems: Sequence[StatusProblem]) -> Health:
     merged = merge(problems)
     if not merged:
         return _HEALTHY
-    return Health(state, "; ".join(map(str, merged)), summarize(merged), [Finding.of(problem) for problem in merged])
+    return Health(state, Message.join("; ", merged), summarize(merged), [Finding.of(problem) for problem in merged])
 
 
 # The order of the problems
@@ -173,7 +176,7 @@ def _quorum_problems(status: Status, *, sees_waiting_commits: bool) -> Iterator[
         yield _COMMITS_HANG
 
 
-def _unready_reasons(status: Status) -> Sequence[str | Problem]:
+def _unready_reasons(status: Status) -> Sequence[Text | Problem]:
     """Return why this node cannot serve or lead. If that is unknown, return one empty reason."""
     reasons = status.typed_reasons()
     if status.suspended:
@@ -311,11 +314,12 @@ def _whose_disk_is_full(status: Status) -> str:
 
 def _disconnected_source_problems(status: Status, name: str) -> Iterator[StatusProblem]:
     source = status.source
+    error = source.error or ""
     advice = _source_advice(status)
     if source.state == "refused":
-        yield StatusProblem(ProblemCode.SOURCE_REFUSED, f"cannot replicate from {name}", str(source.error), advice)
+        yield StatusProblem(ProblemCode.SOURCE_REFUSED, f"cannot replicate from {name}", error, advice)
     else:
-        yield StatusProblem(ProblemCode.SOURCE_UNREACHABLE, f"{name} is unreachable", str(source.error), advice)
+        yield StatusProblem(ProblemCode.SOURCE_UNREACHABLE, f"{name} is unreachable", error, advice)
     # A failover would lose the commits that this advice lets return without an acknowledgement.
     is_being_replaced = status.next_failover is not None and status.next_failover.state != "blocked"
     if source.cause == Cause.SESSIONS_BLOCKED and not is_being_replaced:
@@ -332,7 +336,8 @@ def _source_advice(status: Status) -> Text:
         return Message("To fail over, run ", _how_to_promote(status))
     if (missing := status.source.missing_transactions) is not None:
         show = suggest("source show")
-        return Message(f"Save the missing transactions with `{missing.save}`. ", show, " lists the next steps")
+        save = read_message(f"`{missing.save}`")  # the field is a command line
+        return Message("Save the missing transactions with ", save, ". ", show, " lists the next steps")
     return Message("If another server is the source now, run ", suggest("source switch", "HOST:PORT"))
 
 
@@ -383,7 +388,7 @@ def _protection_problems(status: Status) -> Iterator[StatusProblem]:
         reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED, Reason.LAST_SEEN_PROTECTED)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             summary = "the source is not protected by lossless failover"
-            yield StatusProblem(ProblemCode.SOURCE_UNPROTECTED, summary, "; ".join(reasons))
+            yield StatusProblem(ProblemCode.SOURCE_UNPROTECTED, summary, Message.join("; ", reasons))
 
 
 def _server_problems(servers: Iterable[ServerHealth], *, is_protected: bool) -> Iterator[StatusProblem]:
@@ -426,7 +431,7 @@ def _rejoin_problem(server: ServerHealth, name: str) -> StatusProblem | None:
         return None
     if server.obstacle:
         summary = f"{name} cannot become a replica"
-        return StatusProblem(ProblemCode.SERVER_CANNOT_REJOIN, summary, f"it {server.obstacle}")
+        return StatusProblem(ProblemCode.SERVER_CANNOT_REJOIN, summary, Message("it ", server.obstacle))
     advice = Message("Run ", suggest("source rejoin", server.server), f", or {_RETIRE_ADVICE}")
     if server.role == "candidate":  # rejoining would leave out the data that is older than the binlogs
         advice = Message(advice, ". ", describe_refill(server.server), " instead")
@@ -438,12 +443,13 @@ def _replica_problem(server: ServerHealth, name: str, *, is_protected: bool) -> 
     if server.reads_only:
         if not server.read_obstacle:
             return None
-        cause = f"it {server.read_obstacle}"
+        cause = Message("it ", server.read_obstacle)
         advice = _lag_advice(server) if server.behind and server.few_workers else _UNFIXABLE_ADVICE
         return StatusProblem(ProblemCode.SERVER_TAKES_NO_READS, f"{name} takes no reads", cause, advice)
     if server.obstacle and is_protected:  # otherwise the problem about protection says it
         summary = f"{name} cannot be promoted"
-        return StatusProblem(ProblemCode.CANDIDATE_NOT_PROMOTABLE, summary, f"it {server.obstacle}", _UNFIXABLE_ADVICE)
+        cause = Message("it ", server.obstacle)
+        return StatusProblem(ProblemCode.CANDIDATE_NOT_PROMOTABLE, summary, cause, _UNFIXABLE_ADVICE)
     if server.behind:
         summary = f"{name} is more than {MAX_LAG:g} s behind"
         return StatusProblem(ProblemCode.CANDIDATE_LAGGING, summary, BEHIND, _lag_advice(server))

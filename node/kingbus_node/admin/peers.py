@@ -24,6 +24,7 @@ from kingbus_node.api.cluster import Health, Member
 from kingbus_node.api.connection import USER_HEADER
 from kingbus_node.api.findings import StatusProblem
 from kingbus_node.api.problem_codes import ProblemCode
+from kingbus_node.api.typed_messages import ACCEPT, TYPED_JSON, decode_messages
 from kingbus_node.util import older_nodes
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -69,7 +70,7 @@ class Peers:
         if member.admin is None:
             return None
         url = member.admin.rstrip("/") + path
-        headers = {HOP: self._node}
+        headers = {HOP: self._node, "Accept": ACCEPT}
         for name in ("Authorization", USER_HEADER):
             if name in request.headers:
                 headers[name] = request.headers[name]
@@ -78,8 +79,8 @@ class Peers:
             call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
             async with call as response:
                 body = await response.read()
-                is_json = response.content_type in ("application/json", PROBLEM)
-                parsed = await response.json() if body and is_json else None
+                is_json = response.content_type in ("application/json", TYPED_JSON, PROBLEM)
+                parsed = decode_messages(await response.json()) if body and is_json else None
                 return response.status, _to_local_clock(parsed, response.headers.get("Date"))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             logger.debug("no response from %s at %s: %s", member.name, member.admin, error)

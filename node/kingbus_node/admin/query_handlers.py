@@ -22,10 +22,11 @@ from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import BINLOG
 from kingbus_node.admin.peers import HOP, Peers, merge_status
 from kingbus_node.admin.problems import problem
+from kingbus_node.admin.responses import json_response, typed_response
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog
 from kingbus_node.api.cluster import HistorySample, Status
 from kingbus_node.store.errors import RetryLaterError
-from kingbus_node.util.adapters import adapter
+from kingbus_node.util.adapters import adapter, to_json_value
 
 logger = logging.getLogger(__name__)
 
@@ -115,7 +116,7 @@ class QueryHandlers:
     # Routes that merge all nodes
 
     async def status(self, request: web.Request) -> web.Response:
-        return web.json_response(await self._requested_status(request))
+        return json_response(request, await self._requested_status(request))
 
     async def history(self, request: web.Request) -> web.Response:
         own: object = adapter(list[HistorySample]).dump_python(self._history.samples(), mode="json")
@@ -129,15 +130,15 @@ class QueryHandlers:
 
     async def archive(self, request: web.Request) -> web.Response:
         view = (await self._requested_status(request))["archive"]
-        return web.json_response(
-            adapter(ArchiveStatus).dump_python(ArchiveStatus(), mode="json") if view is None else view
-        )
+        if view is None:
+            return typed_response(request, ArchiveStatus, ArchiveStatus())
+        return json_response(request, view)
 
     async def members(self, request: web.Request) -> web.Response:
-        return web.json_response((await self._requested_status(request))["members"])
+        return json_response(request, (await self._requested_status(request))["members"])
 
     async def replicas(self, request: web.Request) -> web.Response:
-        return web.json_response((await self._requested_status(request))["replicas"])
+        return json_response(request, (await self._requested_status(request))["replicas"])
 
     async def _requested_status(self, request: web.Request) -> dict[str, object]:
         disconnected = request.query.get("all") == "true"
@@ -152,7 +153,7 @@ class QueryHandlers:
         if disconnected or not local_only:  # the cluster's health depends on refused replicas
             offline = await self._read(self._node.disconnected_replicas)
             status = replace(status, replicas=[*status.replicas, *offline])
-        local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
+        local: dict[str, object] = to_json_value(Status, status)
         if local_only:
             return local
         responses, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
@@ -196,7 +197,7 @@ class QueryHandlers:
                     return problem(HTTPStatus.BAD_REQUEST, f"{name}={text}: expected a whole number")
                 numbers[name] = int(text)
         selection = FileSelection(query.get("from"), numbers.get("time"), query.get("gtids"), numbers.get("limit"))
-        return json_response(list[Binlog], list(await asyncio.to_thread(self._node.binlogs, selection)))
+        return typed_response(request, list[Binlog], list(await asyncio.to_thread(self._node.binlogs, selection)))
 
     async def binlog(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["name"]
@@ -236,10 +237,6 @@ class QueryHandlers:
             return web.json_response({"primary": True})
         text = f"{server} is not the server to write to"
         return problem(HTTPStatus.SERVICE_UNAVAILABLE, text, title="Not the primary", primary=False)
-
-
-def json_response(kind: type[_T], value: _T) -> web.Response:
-    return web.Response(body=adapter(kind).dump_json(value), content_type="application/json")
 
 
 def _with_brackets(server: str) -> str:

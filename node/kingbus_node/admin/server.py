@@ -174,7 +174,7 @@ class AdminServer:
         """Mark the responses of a node without quorum contact or without a cluster, so that clients try another."""
         reason = self._node.stale_reason()
         if reason is not None:
-            response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
+            response.headers[STALE_HEADER] = " ".join(str(reason).split()).encode("ascii", "replace").decode()
 
     @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:

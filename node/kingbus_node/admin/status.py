@@ -28,6 +28,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
+from kingbus_node.util.stored_messages import read_message
 
 CR_CONN_HOST_ERROR: Final = 2003
 ER_REPLICA_FATAL_ERROR: Final = 1593
@@ -141,7 +142,7 @@ def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPo
         acked_position=report.acked_position if report.acked_file else None,
         connected=not report.last_seen,
         last_seen=int(report.last_seen) or None,
-        error=report.error or None,
+        error=read_message(report.error) or None,
         by_gtid=report.by_gtid,
         only_there=errant,
         needs_purged=report.needs_purged,
@@ -200,7 +201,7 @@ def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, 
         "io_running": running,
         "sql_running": "No" if status.state is SourceState.STOPPED else "Yes",
         "error_code": _error_code(status),
-        "error": status.error or "",
+        "error": str(status.error or ""),
         "until": "None",
         "tls": "Yes" if status.tls else "No",
         "tls_verify": "Yes" if config.source.tls.mode.startswith("verify") else "No",

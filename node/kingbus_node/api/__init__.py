@@ -10,6 +10,7 @@ means "unknown" or "not applicable", never zero. This package imports no library
 `findings`       the problems behind a health state, and how they are merged and summarized
 `problem_codes`  the kinds of those problems; `admin` says how to add one
 `problem_parts`  the JSON form of any problem, in a status or in an error, with its commands as words
+`typed_messages` the same for every other text in a response. Give a field that can suggest a command the type ``Text``
 
 The other response types are in `binlogs`, `failover`, `replicas`, `source` and `verification`.
 

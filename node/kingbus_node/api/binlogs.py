@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kingbus_node.api.replicas import Replica
+from kingbus_node.util.problems import Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +31,7 @@ class BackupVerification:
     compared_with: str
     outcome: str
     finished: float
-    problem: str = ""
+    problem: Text = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +40,11 @@ class ArchiveStatus:
 
     url: str | None = None
     recoverable: float | None = None
-    trouble: str = ""
+    trouble: Text = ""
     parcels: int = 0
     bytes: int = 0
     lag_seconds: float | None = None
-    hole: str = ""
+    hole: Text = ""
     earliest: int | None = None
     earliest_file: str | None = None
     cold: bool = False
@@ -53,7 +54,7 @@ class ArchiveStatus:
     last_verification: BackupVerification | None = None
     foreign: Sequence[str] = ()
     awaits_source: bool = False
-    choices: str = ""
+    choices: Text = ""
 
 
 @dataclass(frozen=True, slots=True)

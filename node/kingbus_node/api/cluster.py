@@ -12,7 +12,7 @@ from kingbus_node.api.findings import Finding
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import ReaderAtRisk, Replica
 from kingbus_node.api.source import Source
-from kingbus_node.util.problems import Problem
+from kingbus_node.util.problems import Problem, Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class ConfigStatus:
     servers: Sequence[str]
     failover: str
     needs_restart: Sequence[str] = ()
-    error: str = ""
+    error: Text = ""
     file_sha256: str = ""
     age_seconds: float = 0.0
     path: str = ""
@@ -76,8 +76,8 @@ class Health:
     """The health of the cluster."""
 
     state: HealthState
-    text: str
-    summary: str = ""
+    text: Text
+    summary: Text = ""
     findings: Sequence[Finding] = ()
 
 
@@ -111,24 +111,24 @@ class Status:
     storage: Storage
     ready: bool = False
     version: str = ""
-    reasons: Sequence[str] = ()
+    reasons: Sequence[Text] = ()
     silent: Sequence[str] = ()
-    suspended: str | None = None
+    suspended: Text | None = None
     copying: CopyProgress | None = None
-    waiting_for: str | None = None
+    waiting_for: Text | None = None
     cluster_id: str = ""
     disk: str = ""
     awaited_voters: int = 0
     members_change: bool = False
     last_term: int = 0
-    overruled: Sequence[str] = ()
+    overruled: Sequence[Text] = ()
     certificate_ends: int | None = None
     verdict: Health | None = None
     protected: Protection | None = None
     archive: ArchiveStatus | None = None
     losing: Sequence[ReaderAtRisk] = ()
-    unreadable: str = ""
-    users_error: str = ""
+    unreadable: Text = ""
+    users_error: Text = ""
     supports_filters: bool = False
     query_connections: QueryConnections | None = None
     failover: str = "off"
@@ -140,10 +140,10 @@ class Status:
     config: ConfigStatus | None = None
     reason_parts: Sequence[ProblemParts] = ()
 
-    def typed_reasons(self) -> list[str | Problem]:
+    def typed_reasons(self) -> list[Text | Problem]:
         """Return ``reasons``, with each one that the node has also sent in parts as a problem."""
         problems = {str(parts.problem): parts.problem for parts in self.reason_parts}
-        return [problems.get(reason, reason) for reason in self.reasons]
+        return [problems.get(str(reason), reason) for reason in self.reasons]
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,5 +165,5 @@ class BootstrapResult:
     cluster_id: str
     disk: str
     fetching: bool = False
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
     progress: str = ""

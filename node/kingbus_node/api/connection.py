@@ -20,8 +20,10 @@ from typing import Final, Self
 from urllib.parse import quote
 
 from kingbus_node.api.problem_parts import decode_problem
+from kingbus_node.api.typed_messages import ACCEPT, decode_messages
 from kingbus_node.util.pem import client_context
-from kingbus_node.util.problems import AnyCause, Problem, ProblemError, Text
+from kingbus_node.util.problems import AnyCause, Message, Problem, ProblemError, Text
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 
@@ -76,7 +78,7 @@ class Display:
         """Show that a slow request is running."""
         return contextlib.nullcontext()
 
-    def warn(self, text: str) -> None:
+    def warn(self, text: Text) -> None:
         """Show a warning about a response."""
 
 
@@ -99,8 +101,8 @@ class AdminConnection:
         self._ca_file = ca_file
         self._timeout = timeout
         self._unreachable: dict[str, Exception] = {}
-        self._stale_nodes: dict[str, str] = {}
-        self.stale = ""
+        self._stale_nodes: dict[str, Text] = {}
+        self.stale: Text = ""
         """Why the last response may be out of date, or ''."""
         self.last_json: object = None
         """The last response as the node sent it, with the fields of its release."""
@@ -110,11 +112,11 @@ class AdminConnection:
         return self._urls[0]
 
     @property
-    def skipped(self) -> str:
+    def skipped(self) -> Text:
         """The nodes that the last request skipped, with the reasons; empty if the first node responded."""
         errors = ", ".join(f"{url} ({error})" for url, error in self._unreachable.items())
-        others = (f"{url} may be out of date ({why})" for url, why in self._stale_nodes.items())
-        return "; ".join([*([f"no answer from {errors}"] if errors else []), *others])
+        others = (Message(f"{url} may be out of date (", why, ")") for url, why in self._stale_nodes.items())
+        return Message.join("; ", [*([f"no answer from {errors}"] if errors else []), *others])
 
     def at(
         self, url: str, token_file: Path | None = None, ca_file: Path | None = None, *, timeout: float | None = None
@@ -131,7 +133,7 @@ class AdminConnection:
         """Return the parsed JSON response of ``GET path``. ``seconds`` is the timeout."""
         body = self._request("GET", path, seconds=seconds)
         try:
-            self.last_json = json.loads(body)
+            self.last_json = decode_messages(json.loads(body))
         except ValueError as error:
             raise AdminError(f"{self.url}{path} did not return JSON: is this a Kingbus node?") from error
         if self.stale and not path.startswith("/v1/status"):  # the status reports this itself
@@ -143,7 +145,7 @@ class AdminConnection:
     ) -> object:
         """Send a command, and return its parsed JSON response or None. ``seconds`` is the timeout."""
         data = self._request(method, path, body, seconds)
-        self.last_json = json.loads(data) if data else None
+        self.last_json = decode_messages(json.loads(data)) if data else None
         return self.last_json
 
     @contextlib.contextmanager
@@ -212,15 +214,15 @@ class AdminConnection:
                     continue
                 if not is_fallback and self._skip_if_stale(method, response):
                     continue
-                stale = response.headers.get(_STALE, "")
-                self.stale = f"{self.url} may be out of date: {stale}" if stale else ""
+                stale = _why_stale(response)
+                self.stale = Message(f"{self.url} may be out of date: ", stale) if stale else ""
                 if response.status >= 300:
                     raise self._error_of(response)
                 yield response
                 return
 
     def _headers(self, *, has_body: bool) -> dict[str, str]:
-        headers = {"Accept": "application/json", "Connection": "close"}
+        headers = {"Accept": ACCEPT, "Connection": "close"}
         headers[USER_HEADER] = quote(reported_user()[:_MAX_USER], safe="@", errors="replace")
         if has_body:
             headers["Content-Type"] = "application/json"
@@ -230,7 +232,7 @@ class AdminConnection:
 
     def _skip_if_stale(self, method: str, response: http.client.HTTPResponse) -> bool:
         """Turn to the next node if this one may be out of date and has changed nothing. Return True if so."""
-        stale = response.headers.get(_STALE, "")
+        stale = _why_stale(response)
         can_resend = method == "GET" or response.status == HTTPStatus.SERVICE_UNAVAILABLE
         if not stale or not can_resend or len(self._urls) == 1:
             return False
@@ -298,11 +300,17 @@ class AdminConnection:
     def _no_response_error(self) -> AdminError:
         if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._unreachable.values()):
             return AdminError(
-                f"{self.skipped}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "
-                "that the node's certificate names"
+                self.skipped,
+                advice="expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address that the "
+                "node's certificate names",
             )
         hint = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
-        return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{hint}")
+        return NoResponseError(self.skipped, advice=f"is the node running, and is --admin its address?{hint}")
+
+
+def _why_stale(response: http.client.HTTPResponse) -> Text:
+    """Return why the node may be out of date, or ''."""
+    return read_message(response.headers.get(_STALE, ""))  # a header has only text
 
 
 def _problem_in(response: http.client.HTTPResponse) -> Problem:
@@ -313,4 +321,5 @@ def _problem_in(response: http.client.HTTPResponse) -> Problem:
         body = None
     members = body if isinstance(body, dict) else {}
     detail = str(members.get("detail") or f"HTTP {response.status} {response.reason}")
-    return decode_problem(members.get("parts"), detail) or Problem(str(members.get("code") or ""), detail)
+    code = str(members.get("code") or "")
+    return decode_problem(members.get("parts"), detail) or Problem(code, read_message(detail))

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Literal
 
+from kingbus_node.util.problems import Text
+
 ProtectionState = Literal["off", "protected", "unprotected"]
 
 
@@ -20,7 +22,7 @@ class Protection:
     """
 
     state: ProtectionState
-    reasons: Sequence[str] = ()
+    reasons: Sequence[Text] = ()
     failover_seconds: float | None = None
 
 
@@ -34,7 +36,7 @@ class Candidate:
 
     server: str
     able: bool
-    reasons: Sequence[str]
+    reasons: Sequence[Text]
     door: str | None = None
 
 
@@ -48,16 +50,16 @@ class ServerHealth:
     server: str
     role: Literal["source", "former source", "candidate"]
     state: ServerState
-    error: str = ""
+    error: Text = ""
     errant_gtids: str = ""
-    obstacle: str = ""
+    obstacle: Text = ""
     behind: bool = False
     rejoin: AutomaticRejoin | None = None
     restarts: int = 0
     compared_at: int | None = None
     applied_lag_seconds: float | None = None
     takes_reads: bool = False
-    read_obstacle: str = ""
+    read_obstacle: Text = ""
     reads_only: bool = False
     unfinished: bool = False
     may_be_empty: bool = False
@@ -70,9 +72,9 @@ class NextFailover:
     """The next step for a source that has failed."""
 
     state: Literal["waiting", "running", "blocked"]
-    text: str
+    text: Text
     seconds: float | None = None
-    reason: str = ""
+    reason: Text = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +125,7 @@ class PromotionResult:
     former: str
     steps: Sequence[Step]
     closed_seconds: float | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
     already_done: bool = False
 
 
@@ -135,7 +137,7 @@ class DrainResult:
     state: Literal["drained", "undone"]
     source: str
     closed_seconds: float | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +153,8 @@ class Primary:
     open: bool | None
     protected: Protection
     candidates: Sequence[Candidate]
-    promotion: str | None = None
-    warnings: Sequence[str] = ()
+    promotion: Text | None = None
+    warnings: Sequence[Text] = ()
     managed: bool | None = None
     last_promotion: LastPromotion | None = None
 
@@ -164,7 +166,7 @@ class RejoinCheck:
     was_source: bool
     accounts: Sequence[str]
     statements: Sequence[str]
-    obstacle: str
+    obstacle: Text
 
 
 class RejoinState(StrEnum):
@@ -190,8 +192,8 @@ class AutomaticRejoin:
     state: RejoinState
     promotion: int
     time: int
-    reason: str = ""
-    advice: str = ""
+    reason: Text = ""
+    advice: Text = ""
     failures: int = 0
 
 

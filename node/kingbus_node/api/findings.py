@@ -10,6 +10,7 @@ from typing import Final
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.util import older_nodes, typed_json
 from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.stored_messages import read_message
 
 SUMMARY_LENGTH: Final = 95
 """With its label and the health state, the first line of `kingbus status` then has at most 120 characters."""
@@ -35,9 +36,9 @@ class StatusProblem(Problem):
 class Finding:
     """One problem that affects the cluster's health."""
 
-    summary: str
-    reason: str = ""
-    advice: str = ""
+    summary: Text
+    reason: Text = ""
+    advice: Text = ""
     nodes: Sequence[str] = ()
     code: str = ""
     parts: ProblemParts | None = None
@@ -57,13 +58,11 @@ class Finding:
 
     @property
     def problem(self) -> StatusProblem:
-        """The problem that was sent. Parts that do not add up to the texts are a later release's, and are not used."""
-        from_texts = StatusProblem(self.code, self.summary, self.reason, self.advice, self.nodes)
-        if self.parts is None:
-            return from_texts
-        typed = self.parts.problem
-        from_parts = StatusProblem(self.code, typed.summary, typed.cause, typed.advice, self.nodes)
-        return from_parts if str(from_parts) == str(from_texts) else from_texts
+        """The problem that was sent: from its parts, or else from its texts."""
+        sent = Problem(self.code, self.summary, self.reason, self.advice)
+        if self.parts is not None:
+            sent = self.parts.problem_with_text(str(sent)) or sent
+        return StatusProblem(self.code, sent.summary, sent.cause, sent.advice, self.nodes)
 
     def __str__(self) -> str:
         return str(self.problem)
@@ -76,7 +75,7 @@ def problems_of(health: object) -> list[StatusProblem]:
     if listed := health.get("findings"):
         return [typed_json.decode(Finding, item).problem for item in listed]
     from_text = older_nodes.split_health(str(health.get("text")))
-    return [StatusProblem("", summary, reason) for summary, reason in from_text]
+    return [StatusProblem("", read_message(summary), read_message(reason)) for summary, reason in from_text]
 
 
 def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
@@ -117,18 +116,17 @@ def _without_deeper_cause(cause: Text | Problem, stated: str) -> Text | Problem:
     if isinstance(cause, Problem):
         deeper = "" if str(cause.cause) == stated else _without_deeper_cause(cause.cause, stated)
         return replace(cause, cause=deeper)
-    if isinstance(cause, str):
-        return older_nodes.without_cause(cause, stated)
-    return cause
+    shorter = older_nodes.without_cause(str(cause), stated)
+    return cause if shorter == str(cause) else read_message(shorter)
 
 
-def summarize(problems: Sequence[StatusProblem]) -> str:
+def summarize(problems: Sequence[StatusProblem]) -> Text:
     """Return one line of at most `SUMMARY_LENGTH` characters about the first problem, which must exist. It counts all
     the others, because each of them is listed.
     """
     first = problems[0]
     if len(problems) == 1 and shorten(str(first)) == str(first):
-        return str(first)
+        return first.message
     summary = str(first.summary)
     nodes = sorted({node for problem in problems if str(problem.summary) == summary for node in problem.nodes})
     more = _count_others(len(problems) - 1)

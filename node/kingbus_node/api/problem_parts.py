@@ -45,6 +45,11 @@ class ProblemParts:
         cause = _to_text(self.reason) if self.cause is None else self.cause.problem
         return Problem(self.code, _to_text(self.summary), cause, _to_text(self.advice))
 
+    def problem_with_text(self, text: str) -> Problem | None:
+        """Return the problem, or None if the parts do not add up to `text`, as with a later release's kind of part."""
+        problem = self.problem
+        return problem if str(problem) == text else None
+
 
 def encode_problem(problem: Problem) -> object:
     """Return the JSON value of a problem's parts."""
@@ -54,15 +59,13 @@ def encode_problem(problem: Problem) -> object:
 def decode_problem(parts: object, text: str) -> Problem | None:
     """Return the problem for which a node has sent `text`, from the JSON value of its parts.
 
-    Return None if there are no parts, or if they do not add up to `text`, as with a kind of part that only a later
-    release knows. The caller then shows the text.
+    Return None if there are no usable parts. The caller then shows the text.
     """
     try:
         received: ProblemParts = typed_json.decode(ProblemParts, parts)
     except TypeError:
         return None
-    problem = received.problem
-    return problem if str(problem) == text else None
+    return received.problem_with_text(text)
 
 
 def _to_parts(text: Text) -> list[MessagePart]:

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from kingbus_node.util.problems import Text
+
 
 class StaleLogin(StrEnum):
     """The reason why a connected client could not log in and replicate again. Later releases may add others."""
@@ -43,7 +45,7 @@ class Replica:
     acked_position: int | None = None
     connected: bool = True
     last_seen: int | None = None
-    error: str | None = None
+    error: Text | None = None
     by_gtid: bool = True
     only_there: str | None = None
     needs_purged: bool = False

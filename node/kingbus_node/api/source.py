@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Literal
 
+from kingbus_node.util.problems import Text
+
 
 class WaitsFor(StrEnum):
     """The cause of waiting commits. The API reports these values."""
@@ -22,7 +24,7 @@ class WaitsFor(StrEnum):
 class WayToContinue:
     """One way to make the cluster replicate again from a source that lacks transactions."""
 
-    text: str
+    text: Text
     command: str
 
 
@@ -60,7 +62,7 @@ class Source:
 
     endpoint: str | None
     state: StateName
-    error: str | None
+    error: Text | None
     semi_sync: bool
     lag_seconds: float | None
     file: str | None
@@ -70,9 +72,9 @@ class Source:
     waits: bool = True
     clock_ahead: float | None = None
     commit_wait_seconds: float | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
     cause: str | None = None
-    doubt: str | None = None
+    doubt: Text | None = None
     other_acknowledgers: int = 0
     acknowledgers_missing: int = 0
     retention: SourceRetention | None = None
@@ -109,4 +111,4 @@ class SourceDetails:
     identity: str | None = None
     tls: str | None = None
     compression: str | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()

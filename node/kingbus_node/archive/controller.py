@@ -33,6 +33,8 @@ from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ArchiveGap, Changes, Metadata, Part, StoredArchive
+from kingbus_node.util.problems import Text
+from kingbus_node.util.stored_messages import read_message
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +115,7 @@ class ArchiveController:
                 thread.join(_INTERVAL)
 
     @property
-    def last_error(self) -> str:
+    def last_error(self) -> Text:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
         stored = self._log.state.metadata.archive
         url = self._archive.url
@@ -123,7 +125,7 @@ class ArchiveController:
             if time.monotonic() - self._progress_at > _STALL_TIMEOUT
             else ""
         )
-        return _conflict_message(url) if conflict else self._archive.state.error or stalled
+        return _conflict_message(url) if conflict else read_message(self._archive.state.error) or stalled
 
     @property
     def gap(self) -> str:

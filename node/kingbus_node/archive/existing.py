@@ -11,6 +11,7 @@ from typing import Final
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
 
@@ -38,24 +39,27 @@ class ExistingArchives(Background):
         self._listed = threading.Event()
         super().__init__("existing-archives", stop_timeout=0)  # it does not wait for a request in flight
 
-    def advice(self) -> str:
+    def advice(self) -> Text:
         """Return what to do with an empty node if the archive holds binlogs; else an empty string."""
         if not self._names:
             return ""
-        return (
+        return Message(
             f"this node's data directory is empty, and {self._settings.url} already holds binlogs: add this node "
-            f"from a member of its cluster, or run {suggest('init --from-archive')} if all nodes are lost"
+            "from a member of its cluster, or run ",
+            suggest("init --from-archive"),
+            " if all nodes are lost",
         )
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Text]:
         """Return the warnings for a new, empty cluster that is about to start on this node."""
         self._listed.wait(_FIRST_LIST_WAIT)
         if self._names:
             name = self._names[0] if len(self._names) == 1 else "NAME"
-            warning = (
+            warning = Message(
                 f"{self._settings.url} already holds binlogs ({', '.join(self._names)}). This cluster does not serve "
                 "them, and starts a second archive there. To continue the old one instead, stop this node, empty its "
-                f"data directory, and run {suggest('init --from-archive --archive', name)}"
+                "data directory, and run ",
+                suggest("init --from-archive --archive", name),
             )
             return [warning]
         return [f"could not check whether the archive already holds binlogs: {self._error}"] if self._error else []

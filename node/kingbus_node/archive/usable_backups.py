@@ -25,6 +25,8 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.stored_messages import read_message
 
 _NO_BINLOGS: Final = "the binlogs that follow it are missing, or in cold storage"
 _MAX_SKEW: Final = 60.0  # seconds by which the clocks of two machines may differ
@@ -51,7 +53,7 @@ class ListedBackup:
     id: str
     backup: Backup | None  # None if the manifest cannot be read
     state: BackupState
-    problem: str = ""  # why it is not usable
+    problem: Text = ""  # why it is not usable
     range: Range | None = None  # the binlogs that roll it forward, if it is usable for at least a part of them
     verifications: Sequence[VerificationRecord] = ()  # that loaded it or compared with it, oldest first
 
@@ -216,7 +218,7 @@ def with_cold_parts(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBack
         return listed
     if not BackupStore(catalog.bucket, catalog.keys).seems_cold(listed.backup):
         return listed
-    problem = "; ".join(filter(None, ("it has parts in cold storage", listed.problem)))
+    problem = Message.join("; ", filter(None, ("it has parts in cold storage", listed.problem)))
     return replace(listed, state=BackupState.COLD, problem=problem)
 
 
@@ -224,7 +226,7 @@ def with_verifications(listed: ListedBackup, records: Sequence[VerificationRecor
     listed = replace(listed, verifications=[item for item in records if listed.id in (item.backup, item.compared_with)])
     last = next((item for item in reversed(records) if item.backup == listed.id), None)
     if listed.state is BackupState.USABLE and last is not None and last.outcome is VerificationOutcome.UNLOADABLE:
-        return replace(listed, state=BackupState.UNLOADABLE, problem=last.problem)
+        return replace(listed, state=BackupState.UNLOADABLE, problem=read_message(last.problem))
     return listed
 
 
@@ -237,7 +239,7 @@ def _with_proof(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBackup:
     try:
         problem = _other_position(catalog, backup, binlogs) or _other_transactions(catalog, backup, binlogs)
     except (ObjectError, ColdObjectError) as error:
-        return ListedBackup(listed.id, backup, BackupState.NO_BINLOGS, str(error))
+        return ListedBackup(listed.id, backup, BackupState.NO_BINLOGS, Message(error))
     return ListedBackup(listed.id, backup, BackupState.DIVERGED, problem) if problem else listed
 
 

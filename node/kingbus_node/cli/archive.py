@@ -85,7 +85,7 @@ def backup_rows(archived: ArchiveStatus) -> dict[str, str]:
     if archived.last_verified:
         rows["Verified"] = _describe_verification(archived.last_verified)
     if (latest := archived.last_verification) and latest.problem:
-        rows["Verify failed"] = f"{_describe_verification(latest)}: {latest.problem}"
+        rows["Verify failed"] = f"{_describe_verification(latest)}: {text(latest.problem)}"
     return rows
 
 

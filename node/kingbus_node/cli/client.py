@@ -15,6 +15,7 @@ from kingbus_node.api.connection import DEFAULT_URL, Display
 from kingbus_node.cli.options import FILE, all_of
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import ADMIN_PORT, with_port
+from kingbus_node.util.problems import Text
 
 _TYPED = ParameterSource.COMMANDLINE
 
@@ -26,8 +27,10 @@ class _Terminal(Display):
     def waiting(self, url: str) -> AbstractContextManager[object]:
         return waiting(f"waiting for {url}")
 
-    def warn(self, text: str) -> None:
-        click.echo(text, err=True)
+    def warn(self, text: Text) -> None:
+        from kingbus_node.cli.output import printable  # it loads rich, which a node's start does without
+
+        click.echo(printable(text), err=True)
 
 
 node_options = all_of(

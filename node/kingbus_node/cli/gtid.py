@@ -20,7 +20,7 @@ def gtid() -> None:
 
 def _print_set(client: AdminClient, form: Format, name: str, gtids: str) -> None:
     if client.stale:
-        click.echo(client.stale, err=True)
+        click.echo(printable(client.stale), err=True)
     print_result({name: gtids}, form, printable(gtids.replace("\n", "")))  # one line, for use in other commands
 
 

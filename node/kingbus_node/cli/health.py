@@ -11,7 +11,7 @@ from kingbus_node.api.cluster import Health
 from kingbus_node.api.findings import StatusProblem, merge, problems_of, shorten, summarize
 from kingbus_node.cli.output import printable, text
 from kingbus_node.util import older_nodes, typed_json
-from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.problems import Problem, Text
 
 _FIRST_LINE: Final = 110
 """The longest first line of an error. A prefix such as ``Unknown:`` keeps it within 120 characters."""
@@ -27,7 +27,7 @@ class HealthLines:
     :ivar details: one line for each problem; empty if the headline says it all
     """
 
-    def __init__(self, health: Health | None, *, skipped: str = "") -> None:
+    def __init__(self, health: Health | None, *, skipped: Text = "") -> None:
         """`skipped` describes the nodes that the client could not use, which make the cluster at best degraded."""
         self.state = text(health.state) if health else "-"
         self.text = text(health.text) if health else "-"
@@ -36,17 +36,17 @@ class HealthLines:
             problems.insert(0, StatusProblem("", skipped))
             if self.state == "healthy":
                 self.state = "degraded"
-                self.text = skipped
+                self.text = text(skipped)
             else:
-                self.text = f"{skipped}; {self.text}"
+                self.text = f"{text(skipped)}; {self.text}"
         problems = merge(problems)
         # Render first: it lengthens the line, and shortening that afterwards would cut off the count of problems.
         summary = summarize([_rendered(problem) for problem in problems]) if problems else shorten(self.text)
         self.headline = f"{self.state.capitalize()}: {summary}"
         self.details = [line for line in map(printable, problems) if line != summary]
-        self._printed = "; ".join(map(str, problems))
+        self._printed = "; ".join(map(_as_shown, problems))
 
-    def join_unprinted(self, reasons: Iterable[str | Problem]) -> str:
+    def join_unprinted(self, reasons: Iterable[Text | Problem]) -> str:
         """Join `reasons` for a later row of the status, without the problems and causes that were already printed."""
         shown = []
         for reason in reasons:
@@ -54,8 +54,8 @@ class HealthLines:
             new = self._without_printed_cause(problem)
             if not self._was_printed(problem) and not self._was_printed(new):
                 shown.append(new)
-                self._printed += f"; {reason}"
-        return printable(Message.join("; ", shown), lines=True)
+                self._printed += f"; {_as_shown(reason)}"
+        return "; ".join(map(_as_shown, shown))
 
     def _without_printed_cause(self, problem: Problem) -> Problem:
         """Follow a problem's causes, and leave out the first one that was printed, with all deeper ones."""
@@ -65,12 +65,17 @@ class HealthLines:
 
     def _was_printed(self, fact: Text | Problem) -> bool:
         """Return whether a problem or a cause was printed as whole clauses, not just as a part of one."""
-        clauses = str(fact)
+        clauses = _as_shown(fact)
         return not clauses or bool(re.search(rf"(?:^|[:;] ){re.escape(clauses)}(?:$|[:;.] )", self._printed))
 
 
+def _as_shown(fact: Text | Problem) -> str:
+    return printable(fact, lines=True)
+
+
 def _as_problem(reason: Text | Problem) -> Problem:
-    return reason if isinstance(reason, Problem) else older_nodes.read_problem(str(reason))
+    """Split a text into its causes. It is rendered first, because splitting would turn its commands into text."""
+    return reason if isinstance(reason, Problem) else older_nodes.read_problem(_as_shown(reason))
 
 
 def _rendered(problem: StatusProblem) -> StatusProblem:

@@ -62,15 +62,29 @@ def escaped(value: str, *, lines: bool = False) -> str:
 
 
 def printable(message: problems.Text | problems.Problem | Exception, *, lines: bool = False) -> str:
-    """Render a message for this user, and escape it. For SQL and row data, use `escaped`."""
-    if isinstance(message, str) and "`" not in message:
-        return escaped(message, lines=lines)  # most cells of a table, which need not wait for the spelling
+    """Spell the commands of a message for this user, and escape it. The result may go into any other text."""
+    if type(message) is str:  # unlike a `Message`, it has no commands. Most cells of a table take this short way
+        return escaped(message, lines=lines)
     return escaped(problems.Message(message).render(spelling()), lines=lines)
 
 
 def as_json(value: object, *, indent: int | None = None) -> str:
     """Return readable JSON in which all control characters are escaped."""
     return json.dumps(value, indent=indent, ensure_ascii=False).translate(_CONTROLS_IN_JSON)
+
+
+def _as_yaml(value: object) -> str:
+    """Return readable YAML in which all control characters are escaped. As in JSON, a message has its neutral form."""
+    import yaml
+
+    class Dumper(yaml.SafeDumper):
+        """Takes the representer for messages, which would otherwise apply to all users of the library."""
+
+    Dumper.add_representer(problems.Message, lambda dumper, message: dumper.represent_str(str(message)))
+    printed: str = yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=True)
+    if escaped(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
+        printed = yaml.dump(value, Dumper=Dumper, sort_keys=False)
+    return printed
 
 
 class _FittedTable:
@@ -124,12 +138,13 @@ class Report:
         return self
 
     def table(
-        self, columns: Sequence[str], rows: Sequence[Sequence[str]], *, narrow: Sequence[Sequence[str]] = ()
+        self, columns: Sequence[str], rows: Sequence[Sequence[problems.Text]], *, narrow: Sequence[Sequence[str]] = ()
     ) -> Report:
         """Add a table. `narrow` has the same rows in a shorter form, for narrow terminals."""
-        rows, narrow = ([[printable(value) for value in row] for row in rowset] for rowset in (rows, narrow))
+        cells = [[printable(value) for value in row] for row in rows]
+        narrow_cells = [[printable(value) for value in row] for row in narrow]
         self._parts.append(
-            (_FittedTable(columns, rows, narrow), _aligned([[column.upper() for column in columns], *rows]))
+            (_FittedTable(columns, cells, narrow_cells), _aligned([[column.upper() for column in columns], *cells]))
         )
         return self
 
@@ -147,12 +162,7 @@ def print_data(response: object, form: Format) -> None:
     if form == "json":
         click.echo(as_json(response, indent=2))
     elif form == "yaml":
-        import yaml
-
-        printed = yaml.safe_dump(response, sort_keys=False, allow_unicode=True)
-        if escaped(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
-            printed = yaml.safe_dump(response, sort_keys=False)
-        click.echo(printed, nl=False)
+        click.echo(_as_yaml(response), nl=False)
 
 
 def show(response: object, form: Format, report: Report) -> None:
@@ -184,7 +194,7 @@ def print_outcome(fields: Mapping[str, object], lines: Iterable[problems.Text], 
 
 def _one_line(value: problems.Text) -> str:
     """Render a value for a row. MySQL writes a GTID set with a line break after each comma, which is left out."""
-    return printable(value.replace(",\n", ",") if isinstance(value, str) else value)
+    return printable(problems.Message(value).edit_text(lambda part: part.replace(",\n", ",")))
 
 
 def _with_wrapping_points(value: str) -> str:
@@ -209,7 +219,7 @@ def text(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, problems.Message):
-        return printable(value, lines=True) or "-"
+        return printable(value, lines=True)
     return printable(str(value), lines=True)
 
 
@@ -255,6 +265,6 @@ def ago(when: float) -> str:
     return f"{seconds(max(0.0, time.time() - when))} ago"
 
 
-def numbered(label: str, values: Iterable[str]) -> dict[str, str]:
+def numbered(label: str, values: Iterable[problems.Text]) -> dict[str, problems.Text]:
     """Return the values for `Report.pairs`, under names such as ``Warning 1``."""
     return {f"{label} {number}": value for number, value in enumerate(values, 1)}

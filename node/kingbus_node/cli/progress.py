@@ -13,7 +13,7 @@ from kingbus_node.cli import output
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Text
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import ShutdownSignal
 
 _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
@@ -36,8 +36,8 @@ class Progress(Observer):
         self._printed = 0.0
         self._server: Address | None = None  # the one whose statements were shown last
 
-    def step(self, text: str) -> None:
-        self.note(f"{text}.")
+    def step(self, text: Text) -> None:
+        self.note(Message(text, "."))
 
     def note(self, text: Text) -> None:
         self.clear()

@@ -38,6 +38,7 @@ from kingbus_node.cli.output import (
 )
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 _COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
@@ -108,6 +109,7 @@ def add(
     if job.dry_run or only_check:
         return
     report = added.report
+    lines: list[Text]
     if report is None:
         result = {"server": str(server), "action": "unchanged", **FillReport().to_json()}
         lines = [f"{server} already is a replica of the cluster, {describe_lag(added.lag)}."]

@@ -27,7 +27,7 @@ from kingbus_node.cli.options import (
     node_file_option,
     table_option,
 )
-from kingbus_node.cli.output import Format, output_option, print_result
+from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
@@ -297,7 +297,7 @@ class _ProgressReporter:
         self._first_index: dict[str, int] = {}  # the log index at which each server was first seen
 
     def poll(self) -> None:
-        self._print("the archive", str(self._restore.last_error))
+        self._print("the archive", printable(self._restore.last_error, lines=True))
         for replica in self._restore.readers():
             self._print(f"{replica.host} (server_id {replica.server_id})", self._describe(replica), replica.identity)
 

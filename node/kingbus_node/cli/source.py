@@ -239,7 +239,7 @@ def show_primary(client: AdminClient, form: Format) -> None:
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
     if primary.managed and form == "table":
-        click.echo(printable(f"Note: {shutdown_hook_advice(on_kubernetes=spelling().is_plugin)}"), err=True)
+        click.echo(f"Note: {printable(shutdown_hook_advice(on_kubernetes=spelling().is_plugin))}", err=True)
 
 
 @source.command("promote")
@@ -298,7 +298,7 @@ _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 def _primary_report(primary: Primary) -> Report:
     access = "state unknown" if primary.open is None else "writable" if primary.open else "not writable"
     rows = [
-        [one.server, text(one.able), _ACCESS.get(mode := text(one.door), mode), text("; ".join(one.reasons))]
+        [one.server, text(one.able), _ACCESS.get(mode := text(one.door), mode), text(Message.join("; ", one.reasons))]
         for one in primary.candidates
     ]
     report = Report().pairs(

@@ -40,8 +40,10 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.util import problems
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 
 
@@ -151,7 +153,7 @@ def report(status: Status) -> Report:
             **_saved_errant_rows(status.saved_errant),
             **({"Archive": format_recoverable(archive), **backup_rows(archive)} if archive else {}),
             **_passthrough_rows(status.query_connections),
-            **({"Not in effect": "; ".join(status.overruled)} if status.overruled else {}),
+            **({"Not in effect": Message.join("; ", status.overruled)} if status.overruled else {}),
             **_restart_rows(status.members),
             "Received": format_received(source),
             **_gtid_rows(status.gtid),
@@ -166,7 +168,7 @@ def report(status: Status) -> Report:
     return result.pairs(missing) if missing else result
 
 
-def _unprinted_row(name: str, reason: str | None, health: HealthLines) -> dict[str, str]:
+def _unprinted_row(name: str, reason: problems.Text | None, health: HealthLines) -> dict[str, str]:
     return {name: new} if reason and (new := health.join_unprinted([reason])) else {}
 
 
@@ -208,7 +210,7 @@ def missing_rows(source: Source) -> dict[str, str]:
         "Save them": _as_typed(missing.save),
     }
     for number, way in enumerate(missing.ways, 1):
-        rows |= {f"Option {number}": way.text, f"Command {number}": _as_typed(way.command)}
+        rows |= {f"Option {number}": text(way.text), f"Command {number}": _as_typed(way.command)}
     return rows
 
 
@@ -230,10 +232,10 @@ def failover_time_rows(protected: Protection) -> dict[str, str]:
     return {"Failover": f"would pause writes for about {seconds(protected.failover_seconds)}"}
 
 
-def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:
+def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:
     """Say which servers take reads, and why the others do not. A leader of an earlier release reports neither."""
     readers = [_describe_reader(one) for one in servers if one.takes_reads]
-    others = [text(f"{one.server} {one.read_obstacle}") for one in servers if one.read_obstacle]
+    others = [text(Message(one.server, " ", one.read_obstacle)) for one in servers if one.read_obstacle]
     return {"Reads": ", ".join(readers) or "no server", **numbered("No reads", others)} if readers or others else {}
 
 
@@ -352,4 +354,4 @@ def _format_storage(storage: Storage) -> str:
 
 def _as_typed(command: str | None) -> str:
     """Spell a command that a node reports in a field of its own, and not within a message."""
-    return text(f"`{command}`")[1:-1] if command else "-"
+    return text(read_message(f"`{command}`"))[1:-1] if command else "-"

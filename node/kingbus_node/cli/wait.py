@@ -13,6 +13,7 @@ from kingbus_node.api.source import Source
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import Duration
 from kingbus_node.cli.output import printable
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.waiting import polling
 
 _INTERVAL: Final = 0.5  # seconds between requests
@@ -36,12 +37,12 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
     such as a failover candidate that is down. After the timeout, the command says what is missing and exits with 1.
     """
     committed = None
-    obstacle = ""
+    obstacle: Text = ""
     for _ in polling(timeout, _INTERVAL):
         try:
             status = client.status()
         except NoResponseError as error:
-            obstacle = str(error)
+            obstacle = Message(error)
         else:
             if not (obstacle := leader_obstacle(status)):
                 # A fixed target, because under load the followers always trail the newest commit.
@@ -53,5 +54,7 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
     raise click.ClickException(f"timed out: {printable(obstacle, lines=True)}")
 
 
-def _source_obstacle(source: Source) -> str:
-    return "" if source.state == "connected" else f"not replicating from the source: {source.error or source.state}"
+def _source_obstacle(source: Source) -> Text:
+    if source.state == "connected":
+        return ""
+    return Message("not replicating from the source: ", source.error or source.state)

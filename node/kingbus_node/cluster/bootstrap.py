@@ -20,6 +20,7 @@ from kingbus_node.raft.incarnation import successor_id
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import StagedLog
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 from kingbus_node.util.standalone import NO_ADDRESS
 
 RECONNECT_SECONDS = 2.0
@@ -38,7 +39,7 @@ class NewCluster:
 
     cluster_id: str
     incarnation: int
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
 
 
 class Bootstrapper:

@@ -44,6 +44,7 @@ from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address, listen
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
@@ -87,7 +88,7 @@ class Cluster:
         self.name = name
         self.address = options.address or str(self.listens_at)
         self._options = options
-        self.bootstrap_advice: Callable[[], str] = lambda: ""
+        self.bootstrap_advice: Callable[[], Text] = lambda: ""
         """Returns advice for a new node's status to show instead of suggesting `kingbus init`; empty for none."""
         update_sole_address(journal, self.address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
@@ -160,7 +161,7 @@ class Cluster:
         return self._terms.status.is_changing_members
 
     @property
-    def waiting_for(self) -> str | None:
+    def waiting_for(self) -> Text | None:
         """A status message with advice while this node waits for a quorum or for more voters; else None."""
         if not self._loop.watchdog.await_round():
             return BLOCKED
@@ -172,14 +173,15 @@ class Cluster:
         text = f"the cluster has {len(configuration.voters)} of {configuration.expected_voters} expected voters"
         if self._options.own_cluster is not None:
             return text
-        return f"{text}: run {suggest('members add')}, or {suggest('init --voters 1')} to start with fewer"
+        advice = Message("run ", suggest("members add"), ", or ", suggest("init --voters 1"), " to start with fewer")
+        return Message(text, ": ", advice)
 
     @property
     def is_new(self) -> bool:
         """Whether this node's data directory is empty and belongs to no cluster."""
         return self._terms.status.is_new
 
-    def _advice_if_new(self) -> str:
+    def _advice_if_new(self) -> Text:
         claimed = any(greeting.cluster for greeting in self._table.greetings())
         return self.bootstrap_advice() if self.is_new and not claimed and self._options.own_cluster is None else ""
 

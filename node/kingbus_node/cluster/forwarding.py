@@ -21,15 +21,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
 from kingbus_node.api.problem_parts import decode_problem, encode_problem
+from kingbus_node.api.typed_messages import decode_messages, encode_messages
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import AUDIT
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.util import audit, typed_json
-from kingbus_node.util.adapters import adapter
+from kingbus_node.util.adapters import adapter, to_json_value
 from kingbus_node.util.audit import AuditEntry, Result
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import AnyCause, Message, Problem, Text
+from kingbus_node.util.stored_messages import read_message
 
 logger = logging.getLogger(__name__)
 
@@ -124,11 +126,12 @@ class LeaderForwarder:
     def _result_of(self, name: str, response: object, leader: str) -> object:
         """Return the result in the leader's response to the command `name`, or raise its rejection."""
         match response:
-            case {"answer": result, "index": int(index)}:
+            case {"answer": plain, "index": int(index), **others}:
                 self._cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
+                result = decode_messages(others.get("typed", plain))  # older leaders send only the plain form
                 return adapter(self._return_types[name]).validate_python(result)
             case {"declined": [int(kind), str(text), dict(extra)], **others}:
-                problem = decode_problem(others.get("parts"), text) or Problem("", text)  # older leaders send only text
+                problem = decode_problem(others.get("parts"), text) or Problem("", read_message(text))
                 raise CommandRejected(
                     problem.summary, Rejection(kind), cause=problem.cause, advice=problem.advice, **extra
                 )
@@ -171,8 +174,10 @@ class LeaderForwarder:
             logger.exception("the forwarded command %s failed", name)
             return _declined(CommandRejected("the command failed on the leader: see its log", Rejection.INTERNAL))
         entry.result = Result.OK
-        encoded = adapter(self._return_types[name]).dump_python(result, mode="json")
-        return {"answer": encoded, "index": self._cluster.commit_index}
+        kind = self._return_types[name]
+        plain = adapter(kind).dump_python(result, mode="json")
+        typed = encode_messages(to_json_value(kind, result))
+        return {"answer": plain, "typed": typed, "index": self._cluster.commit_index}
 
     def _own_proofs(self) -> Sequence[str]:
         return () if self._proofs is None else self._proofs()

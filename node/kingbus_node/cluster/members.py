@@ -15,6 +15,7 @@ from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waiting_message
 from kingbus_node.raft.pace import Slowness
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 MemberKind = Literal["voter", "learner", "witness"]
@@ -77,10 +78,10 @@ class MemberTable:
     def greetings(self) -> list[Hello]:
         return list(self._peers.greetings.values())
 
-    def waiting_for(self) -> str:
+    def waiting_for(self) -> Text:
         return self._loop.call(self._waiting_for)
 
-    def _waiting_for(self, raft: Raft) -> str:
+    def _waiting_for(self, raft: Raft) -> Text:
         """Return why this node has no contact with a quorum, and what to do about it.
 
         A node that the operator manages mostly gets no advice, because the operator makes the changes.
@@ -101,48 +102,51 @@ class MemberTable:
     def _is_managed_by_operator(self) -> bool:
         return self._loop.options.own_cluster is not None
 
-    def _describe_new_directory(self) -> str:
+    def _describe_new_directory(self) -> Text:
         assigned = self._loop.options.own_cluster
         if assigned is not None:
             return waiting_message(assigned)
         text = "this data directory is new"
         for greeting in self._peers.greetings.values():
             if greeting.cluster:  # that node's cluster lists this one as a member
-                return f"{text}: waiting for its cluster's leader; run {suggest('status')} on {greeting.name}"
-        return f"{text}: add this node with {suggest('members add')}, or bootstrap with {suggest('init')}"
+                advice = Message("run ", suggest("status"), f" on {greeting.name}")
+                return Message(f"{text}: waiting for its cluster's leader; ", advice)
+        return Message(f"{text}: add this node with ", suggest("members add"), ", or bootstrap with ", suggest("init"))
 
-    def _describe_outdated_directory(self, member: Member | None) -> str:
+    def _describe_outdated_directory(self, member: Member | None) -> Text:
         """Describe a directory that the cluster no longer accepts. `member` is this node, if its own log lists it."""
         greetings = self._peers.greetings.values()
         retired = {incarnation for hello in greetings for incarnation in hello.history.retired if incarnation}
         add = suggest("members add")
         if retired and (member is None or member.incarnation in retired):
             text = "this node was removed from its cluster, or replaced"
-            advice = f"Stop it, or run {add} on a member"
+            advice = Message("Stop it, or run ", add, " on a member")
         else:
             text = (
                 "this data directory is an old copy, or this node was removed from its cluster. It cannot vote, and is "
                 "waiting for a leader to send it the log"
             )
             force = suggest("init --force-new-cluster")
-            advice = f"If it was removed, run {add}. If no other node has the log, run {force}"
-        return text if self._is_managed_by_operator else f"{text}. {advice}"
+            advice = Message("If it was removed, run ", add, ". If no other node has the log, run ", force)
+        return text if self._is_managed_by_operator else Message(text, ". ", advice)
 
-    def _describe_non_member(self, raft: Raft) -> str:
+    def _describe_non_member(self, raft: Raft) -> Text:
         """Describe a node that has a log, but is not in the configuration of that log."""
         cluster = raft.data_dir.identity.cluster
         add = suggest("members add")
         if not raft.data_dir.admitted and self._peers.greetings:
-            return f"this node is waiting for the log from the leader. If it is not a member, run {add}"
+            return Message("this node is waiting for the log from the leader. If it is not a member, run ", add)
         if self._is_managed_by_operator:
             return f"this node is not a member of its data directory's cluster {cluster}"
-        return (
+        return Message(
             f"this node ({raft.address}) is not a member of its data directory's cluster {cluster}. If the directory "
-            f"is a copy of another node's, empty it. If the address has changed, restore raft.advertise or run {add}. "
-            f"If no other node is left, run {suggest('init --force-new-cluster')}"
+            "is a copy of another node's, empty it. If the address has changed, restore raft.advertise or run ",
+            add,
+            ". If no other node is left, run ",
+            suggest("init --force-new-cluster"),
         )
 
-    def _describe_missing_quorum(self, raft: Raft) -> str:
+    def _describe_missing_quorum(self, raft: Raft) -> Text:
         """Name the voters that cannot vote, as this voter sees them."""
         greetings = self._peers.greetings
         quorum = raft.configuration.quorum
@@ -157,10 +161,10 @@ class MemberTable:
             text += f"; cannot vote with an empty data directory: {', '.join(empty)}"
         if len(voters) - len(empty) >= quorum or self._is_managed_by_operator:
             return text
-        force = suggest("init --force-new-cluster")
-        return (
-            f"{text}. Restart those nodes with their old data. If that is permanently lost, run {force} on the node "
-            "with the most recent log; entries that only they held are lost"
+        return Message(
+            f"{text}. Restart those nodes with their old data. If that is permanently lost, run ",
+            suggest("init --force-new-cluster"),
+            " on the node with the most recent log; entries that only they held are lost",
         )
 
     @property

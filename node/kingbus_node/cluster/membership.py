@@ -71,8 +71,10 @@ class Membership:
             self._transport.check_callback(address, until)
         except (OSError, RaftError) as error:
             raise ChangeRefusedError(
-                f"cannot add {address}: {str(error) or type(error).__name__}. "
-                "Check that the node is running, and that this is its Raft address (raft.listen or raft.advertise)"
+                f"cannot add {address}",
+                cause=Message(error) or type(error).__name__,
+                advice="Check that the node is running, and that this is its Raft address (raft.listen or "
+                "raft.advertise)",
             ) from error
         status = self._terms.status
         owners = {status.identity.incarnation: self._loop.name} | {

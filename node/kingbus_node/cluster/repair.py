@@ -26,6 +26,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.repair import find_corrupt_tail, find_corruption, repair_segment
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.problems import Message
 
 logger = logging.getLogger(__name__)
 
@@ -156,11 +157,12 @@ class Repairer:
             try:
                 self._repair_from(member.address, first_index)
             except (CopyError, OSError, RaftError) as error:
-                problems.append(f"{member.name}: {error}")
+                problems.append(Message(member.name, ": ", error))
             else:
                 self._journal.clear_read_cache()
                 return member.name
-        raise CopyError(f"no member has an intact copy: {'; '.join(problems) or 'no other member is connected'}")
+        cause = Message.join("; ", problems) or "no other member is connected"
+        raise CopyError("no member has an intact copy", cause=cause)
 
     def _repair_from(self, peer: str, first_index: int) -> None:
         with segment_stream(peer, self._open_stream) as (connection, responses):

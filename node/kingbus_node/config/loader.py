@@ -58,7 +58,7 @@ class ConfigError(ProblemError):
                 lines += problem.text.split("\n")
             else:
                 lines.append(problem)
-        self.problems = [str(line) for line in lines]
+        self.problems = lines
         if len(lines) == 1:
             super().__init__(Message(where, ": ", lines[0]))
         else:

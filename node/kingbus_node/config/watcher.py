@@ -21,6 +21,7 @@ from kingbus_node.api.cluster import ConfigStatus
 from kingbus_node.config.live import LiveConfig, changed_keys, with_live_keys
 from kingbus_node.config.loader import ConfigError, configuration_files, load
 from kingbus_node.config.schema import Config
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.reloading import Stamp, stamp
 from kingbus_node.util.threads import Background
 
@@ -90,7 +91,7 @@ class ConfigWatcher(Background):
             if config != running:
                 self._check(running, config)
         except ConfigError as error:
-            self._refuse(f"{error.where}: {'; '.join(problem.strip() for problem in error.problems)}")
+            self._refuse(_on_one_line(error))
             return True
         applied = changed_keys(running, config)
         waiting = changed_keys(config, wanted)
@@ -113,11 +114,17 @@ class ConfigWatcher(Background):
         except OSError:
             return ""  # `load` says why
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, why: Text) -> None:
         if why != self._status.error:
             logger.error("cannot reload the configuration, keeping the previous one: %s", why)
         self._accepted = None
         self._status = replace(self._status, error=why)
+
+
+def _on_one_line(error: ConfigError) -> Message:
+    """Return all problems of a file on one line. Only the plain lines among them can be indented."""
+    lines = [line if isinstance(line, Message) else line.strip() for line in error.problems]
+    return Message(error.where, ": ", Message.join("; ", lines))
 
 
 def _status_of(config: Config) -> ConfigStatus:

@@ -18,6 +18,7 @@ from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util import runtime
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 INIT_REPLICA: Final = "init_replica"
@@ -65,6 +66,6 @@ class CascadeReader:
         return self._has_cascades
 
 
-def describe_cascade_risk(server: object) -> str:
+def describe_cascade_risk(server: object) -> Message:
     """Return the phrase that follows the address of a replica that is at risk."""
-    return f"can skip cascades of foreign keys after its next restart: run {suggest('candidates tune', server)}"
+    return Message("can skip cascades of foreign keys after its next restart: run ", suggest("candidates tune", server))

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 MYSQL_WORKERS: Final = 32
@@ -110,6 +111,7 @@ def has_few_workers(dialect: Dialect, variables: Variables) -> bool:
     return WORKERS in variables and int(variables[WORKERS]) <= _FEW_WORKERS
 
 
-def describe_few_workers(server: object) -> str:
+def describe_few_workers(server: object) -> Message:
     """Return the phrase that follows the address of a replica that lags, and `has_few_workers`."""
-    return f"has too few applier threads to keep pace with a busy source: run {suggest('candidates tune', server)}"
+    tune = suggest("candidates tune", server)
+    return Message("has too few applier threads to keep pace with a busy source: run ", tune)

@@ -15,6 +15,7 @@ from kingbus_node.store.metadata import Metadata, Probation, Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +32,7 @@ class AutomaticFailover:
         self.reset()
 
     def reset(self) -> None:
-        self.refusal: str | None = None  # why the last check started no failover that was due
+        self.refusal: Text | None = None  # why the last check started no failover that was due
         self.due_at = math.inf  # when the failover that the last check awaited becomes due
         self._retry_at: dict[Address, float] = {}
         self._working: tuple[float, int] | None = None  # since when, and the reader's count of transactions then
@@ -45,7 +46,7 @@ class AutomaticFailover:
         try:
             target = automatic_target(seen)
         except CommandRejected as error:
-            self.refusal = str(error)
+            self.refusal = Message(error)
             raise
         self.refusal = None
         if target is None or fault is None:

@@ -9,6 +9,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.blockers import describe_sessions
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 logger = logging.getLogger(__name__)
 
@@ -16,7 +17,7 @@ logger = logging.getLogger(__name__)
 class BlockedApplier:
     """Names such clients, and in a failover kills them, which it adds to the promotion's `warnings`."""
 
-    def __init__(self, target: Address, server: ManagedServer, warnings: list[str]) -> None:
+    def __init__(self, target: Address, server: ManagedServer, warnings: list[Text]) -> None:
         self._target = target
         self._warnings = warnings
         self._watch = ApplierWatch(server)

@@ -23,7 +23,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -70,7 +70,7 @@ from kingbus_node.store.metadata import Changes, Metadata, Promotion, ReadRoute
 from kingbus_node.util import audit, runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
@@ -111,7 +111,7 @@ class FailoverController:
         self._changed = self.thread.changed
         self._woken = False
         self._progress_by_id: dict[int, Progress] = {}
-        self._errors: list[str] = []  # of the last round
+        self._errors: list[Text] = []  # of the last round
         live.subscribe(lambda _config: self._wake())
 
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
@@ -244,9 +244,10 @@ class FailoverController:
             raise CommandRejected("the cluster cannot drain a server: source.failover.mode is off")
         endpoint = self.topology.resolve(name)
         promotions = self.topology.metadata.promotion_count
+        notes: list[Text]
         if undo:
             is_open = self._drainer.undo(leader_term, endpoint)
-            notes = [] if is_open else [f"{endpoint} is still fenced: {suggest('status')} says why"]
+            notes = [] if is_open else [Message(f"{endpoint} is still fenced: ", suggest("status"), " says why")]
             return DrainResult(str(endpoint), "undone", str(self.topology.source()), warnings=notes)
         self._drain_requesters[str(endpoint)] = audit.requester()
         try:
@@ -259,8 +260,10 @@ class FailoverController:
         progress = last if seen.metadata.promotion_count > promotions and last.old_source == endpoint else Progress()
         notes = [*progress.warnings]
         if seen.source == endpoint:
-            why = f"the switchover failed: {progress.error}" if progress.error else "no candidate is ready"
-            notes.append(f"no server takes writes until {endpoint} has restarted or is replaced, because {why}")
+            why = Message("the switchover failed: ", progress.error) if progress.error else "no candidate is ready"
+            notes.append(
+                Message(f"no server takes writes until {endpoint} has restarted or is replaced, because ", why)
+            )
         return DrainResult(str(endpoint), "drained", str(seen.source), _paused_seconds(progress), notes)
 
     def check_rejoin(self, name: str, identity: str, server_id: str) -> RejoinCheck:
@@ -381,9 +384,9 @@ class FailoverController:
         if (writable := self.topology.metadata.writable) and writable.closing:
             self.topology.outdate(self.topology.source())  # the last leader may have stopped its writes after that poll
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
-            problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
+            problems = [problem for task in self._tasks() if (problem := self._run_task(task, leader_term))]
             if problems and _without_durations(problems) != _without_durations(self._errors):
-                logger.warning("managed servers: %s", "; ".join(problems))
+                logger.warning("managed servers: %s", Message.join("; ", problems))
             self._errors = problems
             until_due = self._automatic.due_at - runtime.monotonic()
             self._sleep(leader_term, until_due if 0 < until_due < _ROUND_INTERVAL else _ROUND_INTERVAL)
@@ -446,22 +449,22 @@ class FailoverController:
             self._changed.notify_all()
 
     @staticmethod
-    def _run_task(task: Callable[[LeaderTerm], None], leader_term: LeaderTerm) -> str | None:
+    def _run_task(task: Callable[[LeaderTerm], None], leader_term: LeaderTerm) -> Text | None:
         """Run a task, and return the message of an error that an administrator should see."""
         try:
             task(leader_term)
         except ConsensusError as error:
             logger.debug("skipped reconciling the managed servers: %s", error)
         except (ServerError, CommandRejected) as error:
-            return str(error)
+            return Message(error)
         except Exception:
             logger.exception("unexpected error while reconciling the managed servers")
         return None
 
 
-def _without_durations(problems: list[str]) -> list[str]:
+def _without_durations(problems: Sequence[Text]) -> list[str]:
     """Return the problems in a form that stays the same while they last."""
-    return [re.sub(r" for \d+ s\b", "", problem) for problem in problems]
+    return [re.sub(r" for \d+ s\b", "", str(problem)) for problem in problems]
 
 
 def _result(target: str, former: str, progress: Progress) -> PromotionResult:

@@ -11,6 +11,7 @@ from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.observation import Observation
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
@@ -19,19 +20,21 @@ def stale_login(seen: Observation, status: PolledServer) -> str | None:
     return seen.stale_logins.get(replica_id(status.identity.key))
 
 
-def login_problems(seen: Observation) -> list[str]:
+def login_problems(seen: Observation) -> list[Text]:
     """Return a sentence for each candidate that can be promoted now, but could not reconnect."""
     return [
-        f"{endpoint} could not reconnect to the cluster, because {_describe(cause, endpoint, status.upstream.user)}"
+        Message(
+            f"{endpoint} could not reconnect to the cluster, because ", _describe(cause, endpoint, status.upstream.user)
+        )
         for endpoint in seen.promotable()
         if (status := seen.status(endpoint)) and status.upstream and (cause := stale_login(seen, status))
     ]
 
 
-def _describe(cause: str, endpoint: Address, user: str) -> str:
+def _describe(cause: str, endpoint: Address, user: str) -> Text:
     match cause:
         case StaleLogin.PASSWORD:
-            return f"its password for {user} is no longer valid. Run {suggest('source rejoin', endpoint)}"
+            return Message(f"its password for {user} is no longer valid. Run ", suggest("source rejoin", endpoint))
         case StaleLogin.AUTH_STRING:
             return f"the auth_string of {user} has changed. Set the new password in its replication channel"
         case StaleLogin.PRIVILEGE:

@@ -331,11 +331,11 @@ class Observation:
 
     def _candidate(self, endpoint: Address, poll: LastPoll) -> Candidate:
         access_mode = None if poll.current is None else poll.current.access.mode.value
-        reasons = [str(reason) for reason in self._why_not_promotable(endpoint, poll)]
+        reasons = self._why_not_promotable(endpoint, poll)
         return Candidate(str(endpoint), not reasons, reasons, access_mode)
 
     def obstacles(self) -> dict[Address, list[Text]]:
-        """Return the reasons why each candidate cannot be promoted. Those of `candidates` are the same, as text."""
+        """Return the reasons why each candidate cannot be promoted. Those of `candidates` are the same."""
         return {at: self._why_not_promotable(at, poll) for at, poll in self.polls.items() if at != self.source}
 
     def _why_not_promotable(self, endpoint: Address, poll: LastPoll) -> list[Text]:

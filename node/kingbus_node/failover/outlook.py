@@ -48,6 +48,7 @@ from kingbus_node.failover.state import read_fallback
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 BEHIND: Final = "in a failover to it, writes wait until it has caught up"
@@ -72,12 +73,11 @@ class Outlook:
     next_failover: NextFailover | None
 
 
-def protection(seen: Observation, errors: Sequence[str]) -> Protection:
+def protection(seen: Observation, errors: Sequence[Text]) -> Protection:
     """Return whether a source that is polled is protected. `errors`: those of the last round of reconciling."""
     if seen.metadata.awaits_source:
-        text = (
-            f"there is no source until {suggest('source start')} or a source switch names one: see {suggest('status')}"
-        )
+        start = suggest("source start")
+        text = Message("there is no source until ", start, " or a source switch names one: see ", suggest("status"))
         return Protection("unprotected", [text])
     if not seen.polls:
         return Protection("unprotected", [Reason.NOT_POLLED_YET])
@@ -93,14 +93,14 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     return Protection("unprotected" if reasons else "protected", reasons, failover_seconds(seen))
 
 
-def _problems_of_servers(seen: Observation, errors: Sequence[str]) -> list[str]:
+def _problems_of_servers(seen: Observation, errors: Sequence[Text]) -> list[Text]:
     """Return what is wrong with the source, with reading from it, or with all of its candidates at once."""
-    reasons = [
+    reasons: list[Text] = [
         *_reader_problems(seen),
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
     if seen.why_source_doubted():
-        reasons = [str(describe_doubted_source(seen)), *_without_semi_sync_risks(seen, reasons)]
+        reasons = [describe_doubted_source(seen), *_without_semi_sync_risks(seen, reasons)]
     if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
         reasons.append(text)
     if len(stale := login_problems(seen)) == len(seen.promotable()):  # otherwise they are only `warnings`
@@ -108,7 +108,7 @@ def _problems_of_servers(seen: Observation, errors: Sequence[str]) -> list[str]:
     return reasons
 
 
-def _without_semi_sync_risks(seen: Observation, reasons: Sequence[str]) -> list[str]:
+def _without_semi_sync_risks(seen: Observation, reasons: Sequence[Text]) -> list[Text]:
     """Leave out that a restart has turned semi-sync off, which does not matter while the source stays fenced."""
     status = seen.poll(seen.source).current
     if status is None or not status.access.is_fenced:
@@ -117,7 +117,7 @@ def _without_semi_sync_risks(seen: Observation, reasons: Sequence[str]) -> list[
     return [reason for reason in reasons if reason not in risks]
 
 
-def _reader_problems(seen: Observation) -> Iterator[str]:
+def _reader_problems(seen: Observation) -> Iterator[Text]:
     """Yield why a source that answers gets no acknowledgements."""
     if (commits := seen.reader.commits) is not None and commits.stall is WaitsFor.ACKNOWLEDGEMENT:
         yield Reason.COMMITS_WAIT
@@ -125,11 +125,11 @@ def _reader_problems(seen: Observation) -> Iterator[str]:
         yield Reason.DISK_STUCK
     stopped = seen.metadata.settings.stopped
     if (stopped or seen.reader.error is not None) and seen.status(seen.source) is not None:
-        advice = f"run {suggest('source start')}" if stopped else f"{suggest('source show')} says why"
-        yield f"the cluster does not read from {seen.source}, so it cannot acknowledge commits: {advice}"
+        advice = Message("run ", suggest("source start")) if stopped else Message(suggest("source show"), " says why")
+        yield Message(f"the cluster does not read from {seen.source}, so it cannot acknowledge commits: ", advice)
 
 
-def warnings(seen: Observation) -> Iterator[str]:
+def warnings(seen: Observation) -> Iterator[Text]:
     """Yield what an administrator should know about the servers, although it does not end the protection."""
     for endpoint, poll in seen.polls.items():
         if poll.current is not None and poll.current.unproven_boot is not None:
@@ -141,7 +141,7 @@ def warnings(seen: Observation) -> Iterator[str]:
         if may_be_source and poll.current is not None and not poll.current.syncs_binlog:
             yield f"{endpoint} {describe_unsynced_binlog(poll.current.dialect)}"
         if seen.is_managed and poll.current is not None and poll.current.may_skip_cascades:
-            yield f"{endpoint} {describe_cascade_risk(endpoint)}"
+            yield Message(f"{endpoint} ", describe_cascade_risk(endpoint))
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
     if text := _describe_suspended_crash_wait(seen):
@@ -151,7 +151,7 @@ def warnings(seen: Observation) -> Iterator[str]:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
     for endpoint, poll in seen.polls.items():
         if poll.is_behind and _has_few_workers(seen, endpoint):
-            yield f"{endpoint} {describe_few_workers(endpoint)}"
+            yield Message(f"{endpoint} ", describe_few_workers(endpoint))
     if len(stale := login_problems(seen)) < len(seen.promotable()):
         yield from stale
 
@@ -222,8 +222,8 @@ def _has_few_workers(seen: Observation, endpoint: Address) -> bool:
     return status.has_few_workers and seen.replicates_here(status)
 
 
-def _read_obstacle(seen: Observation, endpoint: Address) -> str:
-    return str(why_no_reads(seen, endpoint) or "") if seen.is_managed and endpoint != seen.source else ""
+def _read_obstacle(seen: Observation, endpoint: Address) -> Text:
+    return (why_no_reads(seen, endpoint) or "") if seen.is_managed and endpoint != seen.source else ""
 
 
 def _is_unfinished(poll: LastPoll) -> bool:
@@ -274,7 +274,7 @@ def reported_candidates(seen: Observation) -> Iterator[Candidate]:
             yield candidate
 
 
-def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: str) -> ServerHealth:
+def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: Text) -> ServerHealth:
     name = str(endpoint)
     status = poll.current
     state = seen.state
@@ -295,16 +295,16 @@ def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacl
         return ServerHealth(name, role, "up", obstacle=obstacle)
     is_comparable = status.dialect.flavor is state.flavor
     if is_comparable and (stranger := why_stranger(endpoint, status, state)):
-        return ServerHealth(name, role, "detached", obstacle=str(stranger))
+        return ServerHealth(name, role, "detached", obstacle=stranger)
     errant = seen.errant_gtids(status) if is_comparable else ""
     if status.upstream is not None:
         return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle, behind=poll.is_behind)
     refusal = why_not_replica(endpoint, status, state) if is_comparable else None
     refusal = seen.why_filtered(endpoint, status) or refusal
-    return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=str(refusal or ""))
+    return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 
-def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None:
+def next_failover(seen: Observation, refusal: Text | None) -> NextFailover | None:
     """Return what will happen to a failing source; None if it works, or if it is left to an administrator.
     `refusal`: why the last attempt to start an automatic failover gave up.
     """
@@ -323,7 +323,7 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     if failover.mode != "automatic" or seen.metadata.awaits_source:
         return None
     if why := refusal or _why_blocked(seen, is_failing=is_failing):
-        return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
+        return NextFailover("blocked", Message("Kingbus will not fail over automatically: ", why), reason=why)
     if fault is None and reader.state is SourceState.CONNECTED:
         return NextFailover("waiting", f"{_WILL_FAIL_OVER} if the binlog connection to the source fails too")
     if fault is None:
@@ -356,13 +356,13 @@ def _countdown(seen: Observation, fault: Fault) -> NextFailover:
     return NextFailover("waiting", f"{_WILL_FAIL_OVER} {when}, {condition}", round(left, 1))
 
 
-def _why_blocked(seen: Observation, *, is_failing: bool) -> str:
+def _why_blocked(seen: Observation, *, is_failing: bool) -> Text:
     """Return why there will be no automatic failover, or ''. It does not advise replacing a source that works."""
     why, advice = _describe_obstacle(seen)
-    return f"{why}. {advice}" if advice and is_failing else why
+    return Message(why, ". ", advice) if advice and is_failing else why
 
 
-def _describe_obstacle(seen: Observation) -> tuple[str, str]:
+def _describe_obstacle(seen: Observation) -> tuple[str, Text]:
     """Return why there will be no automatic failover, and what to do instead. Either may be empty."""
     promote = suggest("source promote")
     first = rewind_first(server_health(seen))
@@ -372,21 +372,21 @@ def _describe_obstacle(seen: Observation) -> tuple[str, str]:
         case Obstacle.NO_GTIDS:
             return str(why_no_failover(seen.state)), ""
         case Obstacle.SINGLE_NODE:
-            return "a single node cannot tell a failed source from a failed network", f"Run {first}{promote}"
+            return "a single node cannot tell a failed source from a failed network", Message("Run ", first, promote)
         case Obstacle.UNPROTECTED:
-            advice = f"To fail over anyway, run {first}{suggest('source promote --accept-loss')}"
+            advice = Message("To fail over anyway, run ", first, suggest("source promote --accept-loss"))
             return "the source was not protected", advice
         case Obstacle.NO_CANDIDATE:
             return "no candidate can be promoted", ""
         case Obstacle.FUTILE:
-            return "the last failovers did not help", f"Remove the cause, or run {first}{promote}"
+            return "the last failovers did not help", Message("Remove the cause, or run ", first, promote)
 
 
-def rewind_first(servers: Sequence[ServerHealth]) -> str:
+def rewind_first(servers: Sequence[ServerHealth]) -> Text:
     """Return the words to put before the advice to promote, if no candidate can be promoted until it is rewound."""
     others = [server for server in servers if server.role != "source" and not server.reads_only]
     if any(server.state == "up" and not server.obstacle for server in others):
         return ""
     by_hand = (server for server in others if server.rejoin is None or not _needs_no_command(server.rejoin))
     errant = next((server for server in by_hand if server.errant_gtids), None)
-    return "" if errant is None else f"{suggest('source rejoin', errant.server, '--rewind')}, and then "
+    return "" if errant is None else Message(suggest("source rejoin", errant.server, "--rewind"), ", and then ")

@@ -54,7 +54,7 @@ _DRAINED_WRITES_TIMEOUT: Final = 5.0
 class Progress:
     old_source: Address | None = None  # the source when the promotion began; an earlier request may have changed it
     steps: list[Step] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    warnings: list[Text] = field(default_factory=list)
     is_switchover: bool = False
     is_stalled: bool = False  # the old source answers, but cannot commit
     read_only_at: float | None = None
@@ -499,7 +499,7 @@ class PromotionRunner:
             self._open(leader_term, target, server, progress)
         except ServerDrained:  # end the promotion, so that another one can replace it
             self._topology.record(leader_term, Metadata.writable.to(False))
-            progress.warnings.append(f"{target} takes no writes, because it {describe_drained(target)}")
+            progress.warnings.append(Message(f"{target} takes no writes, because it ", describe_drained(target)))
         if request is not None:  # last: a new leader must enable events
             finished = FinishedPromotion(request.number, request.to, request.former, int(runtime.time()))
             self._topology.record(leader_term, Metadata.last_promotion.to(finished), finished=request)
@@ -542,8 +542,10 @@ class PromotionRunner:
                 server.poll()  # raises if it has crashed again: waiting on would hold up a failover
         status = self._topology.observe().reader
         raise CommandRejected(
-            f"not making {target} writable, because the cluster does not acknowledge its commits: "
-            f"{status.error or status.state.value}"
+            Message(
+                f"not making {target} writable, because the cluster does not acknowledge its commits: ",
+                status.error or status.state.value,
+            )
         )
 
     def _rejoin_old_source(self, leader_term: LeaderTerm, target: Address, progress: Progress) -> None:
@@ -566,7 +568,7 @@ class PromotionRunner:
                     rejoin_server(self._topology, leader_term, old, server)
         except (ServerError, CommandRejected) as error:
             if str(old) not in self._topology.metadata.drained:  # or else it may just have stopped, and returns later
-                progress.warnings.append(f"{suggest('source rejoin', old)} remains to be done: {error}")
+                progress.warnings.append(Message(suggest("source rejoin", old), " remains to be done: ", error))
 
     def _fence_if_drained(self, leader_term: LeaderTerm, old: Address) -> bool:
         """Return whether the old source is drained. It then rejoins later, but its clients must move on now."""

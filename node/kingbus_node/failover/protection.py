@@ -86,7 +86,8 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if stranger := why_stranger(endpoint, status, state):
         yield stranger  # alone, because its remedy is also that of all other problems
         return
-    yield from filter(None, (why_marked(endpoint, status), *status.blockers, *status.other_readers, status.backup))
+    found: list[Text | None] = [why_marked(endpoint, status), *status.blockers, *status.other_readers, status.backup]
+    yield from filter(None, found)
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
     if str(endpoint) in state.metadata.skipped:
@@ -101,10 +102,10 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     yield from _problems_as_replica(endpoint, status, poll.unused_domains.deleted, state, server_id)
 
 
-def _describe_failed_poll(endpoint: Address, poll: LastPoll) -> str:
+def _describe_failed_poll(endpoint: Address, poll: LastPoll) -> Text:
+    problem = f"cannot be polled: {poll.error}"
     may_have_lost_data = poll.refused and not poll.run_by_others
-    advice = f". {describe_refill(endpoint)}" if may_have_lost_data else ""
-    return f"cannot be polled: {poll.error}{advice}"
+    return Message(problem, ". ", describe_refill(endpoint)) if may_have_lost_data else problem
 
 
 def _problems_as_replica(
@@ -141,9 +142,9 @@ def _why_silent(poll: LastPoll, stale: str) -> str:
     return "has not been polled yet" if poll.status is None else stale
 
 
-def describe_refill(server: object) -> str:
+def describe_refill(server: object) -> Message:
     """Return the advice for a server that refuses the login, so that the leader cannot tell whether it is empty."""
-    return f"If it has lost its data, run {replace_command(server)}"
+    return Message("If it has lost its data, run ", replace_command(server))
 
 
 def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> Message | None:
@@ -289,7 +290,7 @@ def is_this_cluster(upstream: Upstream, state: LogState, server_id: int) -> bool
     return upstream.uuid in ("", state.metadata.cluster_uuid)
 
 
-def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:
+def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterator[Text]:
     """Yield why clients may see commits that exist only on the source, and the source's other problems."""
     status = poll.current
     if poll.run_by_others:
@@ -300,25 +301,24 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
         yield f"cannot poll {source} with the admin account: {why}"
         return
     if status.is_drained:
-        yield f"{source} {describe_drained(source)}"
+        yield Message(f"{source} ", describe_drained(source))
     if status.has_lossy_flush:
         yield f"{source} {describe_lossy_flush(status.dialect)}"
-    for problem in filter(
-        None, dict.fromkeys((*status.risks, *status.blockers, why_starts_unfenced(source, status, state)))
-    ):
-        yield f"{source} {problem}"
+    problems: list[Text | None] = [*status.risks, *status.blockers, why_starts_unfenced(source, status, state)]
+    for problem in filter(None, dict.fromkeys(problems)):
+        yield Message(f"{source} ", problem)
 
 
 def unprotected_reasons(
     source: Address, polls: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
-) -> Iterator[str]:
+) -> Iterator[Text]:
     if why := why_no_failover(state):
         yield why
         return
     yield from source_problems(source, polls.get(source, LastPoll()), state)
     candidates = [one for one in candidates if Reason.READS_ONLY not in one.reasons]
     if not candidates:
-        yield f"no candidate can be promoted: add one with {suggest('candidates add')}"
+        yield Message("no candidate can be promoted: add one with ", suggest("candidates add"))
     elif not any(c.able for c in candidates):
-        reasons = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates)
-        yield f"no candidate can be promoted: {reasons}"
+        reasons = Message.join("; ", (Message(f"{c.server} ", c.reasons[0]) for c in candidates))
+        yield Message("no candidate can be promoted: ", reasons)

@@ -32,7 +32,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
@@ -66,14 +66,14 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
         raise CommandRejected(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
     statements = []
-    obstacle = ""
+    obstacle: Text = ""
     try:
         # The command deletes the server's channel, so only the settings that the cluster has stored count.
         upstream, _ = _upstream(seen, endpoint, None, has_list=False if polled is None else polled.has_list)
         dialect = _oldest_managed(state.flavor) if polled is None else polled.dialect
         statements = recorded_statements(dialect, lambda server: server.replicate(upstream, "<password>", lambda: None))
     except CommandRejected as refusal:
-        obstacle = str(refusal)
+        obstacle = Message(refusal)
     settings = topology.settings()
     return RejoinCheck(
         was_source=seen.was_source(endpoint, identity),

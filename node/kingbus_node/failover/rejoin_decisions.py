@@ -19,6 +19,8 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_refill, why_no_failover, why_not_replica, why_starts_unfenced
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 
 _MAX_RETRY_DELAY: Final = 300
@@ -42,14 +44,15 @@ class RejoinDecision:
     """A server's new `state`, and the `action` that goes with RUNNING."""
 
     state: RejoinState
-    reason: str = ""
-    advice: str = ""
+    reason: Text = ""
+    advice: Text = ""
     action: RejoinAction | None = None
 
     def applied_to(self, record: AutomaticRejoin, now: float) -> AutomaticRejoin:
         """Return the record after this decision, which is the same one if there is nothing new."""
         failures = record.failures + 1 if self.state is RejoinState.FAILED else record.failures
-        new = replace(record, state=self.state, reason=self.reason[:_MAX_REASON], advice=self.advice, failures=failures)
+        reason = str(self.reason)[:_MAX_REASON]
+        new = replace(record, state=self.state, reason=reason, advice=str(self.advice), failures=failures)
         return record if new == record else replace(new, time=int(now))
 
 
@@ -86,8 +89,11 @@ def current_rejoin(seen: Observation, endpoint: Address) -> AutomaticRejoin | No
     """Return a server's record for status. Why it waits is decided again, because the record trails the polls: by a
     moment, or for as long as another server is being rewound.
     """
-    record = seen.metadata.rejoins.get(str(endpoint))
-    if record is None or record.state is not RejoinState.WAITING:
+    stored = seen.metadata.rejoins.get(str(endpoint))
+    if stored is None:
+        return None
+    record = replace(stored, reason=read_message(str(stored.reason)), advice=read_message(str(stored.advice)))
+    if record.state is not RejoinState.WAITING:
         return record
     # The leader fences a server that has come back, which outdates its poll but leaves the decision as it is.
     seen = seen.with_poll(endpoint, replace(seen.poll(endpoint), outdated=False))
@@ -122,23 +128,23 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
     upstream = status.upstream
     command = suggest("source rejoin", endpoint, "--rewind")
     if upstream is not None and is_taken_over(seen, endpoint, upstream):
-        return RejoinDecision(RejoinState.WAITING, "its replication was stopped or repointed", f"Run {command}")
+        return RejoinDecision(RejoinState.WAITING, "its replication was stopped or repointed", Message("Run ", command))
     if upstream is not None and not _is_unfinished(status):
         return RejoinDecision(RejoinState.WAITING)  # without a reason, status shows the replica's own error
     if seen.poll(seen.source).failed:
         if seen.promotable() or seen.awaits_repointing():  # the promotion comes first
             return RejoinDecision(RejoinState.WAITING, "the source is down")
         if status.marks:
-            advice = "If the source is lost, see docs/reference/rejoin.md#the-comparison-after-a-rewind"
+            advice: Text = "If the source is lost, see docs/reference/rejoin.md#the-comparison-after-a-rewind"
             return RejoinDecision(RejoinState.WAITING, "the source is down, so it cannot be compared", advice)
     if _may_have_other_disk(seen, endpoint, status) and not _is_unfinished(status):
-        advice = f"If it still has its data, run {command}. {describe_refill(endpoint)}"
+        advice = Message("If it still has its data, run ", command, ". ", describe_refill(endpoint))
         return RejoinDecision(RejoinState.WAITING, "it has started without the fence in its my.cnf", advice)
     if not (why := why_not_clean(seen, endpoint, status)):
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is making it a replica", action=RejoinAction.REJOIN)
     if seen.config.source.failover.rejoin == "rewind":
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is rewinding it", action=RejoinAction.REWIND)
-    return RejoinDecision(RejoinState.WAITING, f"{why}, and source.failover.rejoin is clean", f"Run {command}")
+    return RejoinDecision(RejoinState.WAITING, f"{why}, and source.failover.rejoin is clean", Message("Run ", command))
 
 
 def _may_have_other_disk(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
@@ -173,5 +179,5 @@ def why_not_clean(seen: Observation, endpoint: Address, status: PolledServer) ->
 
 
 def after_failure(endpoint: Address, error: object) -> RejoinDecision:
-    advice = f"Kingbus will try again. Or run {suggest('source rejoin', endpoint, '--rewind')}"
-    return RejoinDecision(RejoinState.FAILED, str(error), advice)
+    advice = Message("Kingbus will try again. Or run ", suggest("source rejoin", endpoint, "--rewind"))
+    return RejoinDecision(RejoinState.FAILED, Message(error), advice)

@@ -36,7 +36,7 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.files import whole_file
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
 
@@ -79,9 +79,9 @@ def with_dismissed(metadata: Metadata, file_id: str) -> Changes:
     )
 
 
-def _unknown(file_id: str, problems: Sequence[str] = ()) -> CommandRejected:
+def _unknown(file_id: str, problems: Sequence[Text] = ()) -> CommandRejected:
     if problems:
-        text = f"cannot fetch the errant transactions {file_id}: {'; '.join(problems)}"
+        text = Message(f"cannot fetch the errant transactions {file_id}: ", Message.join("; ", problems))
         return CommandRejected(text, Rejection.UNAVAILABLE, advice="Try again when that is solved")
     advice = Message("see ", suggest("source errant list"))
     return CommandRejected(f"there are no saved errant transactions {file_id!r}", Rejection.NOT_FOUND, advice=advice)
@@ -134,29 +134,29 @@ class ErrantFiles(Background):
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(path.unlink)
             file_id = _id_of(cleanup.enter_context(path.open("rb")))
-            problems = []
+            problems: list[Text] = []
             if self._archive is not None:
                 try:
                     self._archive.store_errant(file_id, path)
                 except StoreError as error:  # the source must not stay unprotected because the archive is down
                     logger.warning("cannot save errant transactions in the archive, so the nodes keep them: %s", error)
-                    problems.append(str(error))
+                    problems.append(Message(error))
                 else:
                     return file_id, self._archive.url, []
             return file_id, None, self._copy_to_majority(file_id, path, problems)
 
-    def _copy_to_majority(self, file_id: str, path: Path, problems: list[str]) -> list[str]:
+    def _copy_to_majority(self, file_id: str, path: Path, problems: list[Text]) -> list[str]:
         voters = sorted((one for one in self._cluster.members() if one.role != "learner"), key=lambda one: one.name)
         with ThreadPoolExecutor(len(voters), "errant-copy") as threads:
             errors = list(threads.map(partial(self._copy, file_id, path), voters))
         names = [member.name for member, error in zip(voters, errors, strict=True) if not error]
         if 2 * len(names) > len(voters):
             return names
-        problems += [f"{member.name}: {error}" for member, error in zip(voters, errors, strict=True) if error]
+        problems += [Message(f"{member.name}: ", error) for member, error in zip(voters, errors, strict=True) if error]
         text = "cannot save its errant transactions on a majority of the nodes, so none was undone"
-        raise CommandRejected(f"{text} ({'; '.join(problems)})")
+        raise CommandRejected(Message(f"{text} (", Message.join("; ", problems), ")"))
 
-    def _copy(self, file_id: str, path: Path, member: MemberStatus) -> str:
+    def _copy(self, file_id: str, path: Path, member: MemberStatus) -> Text:
         """Store a file on a node. Return why that failed, or ''."""
         if not member.reachable:
             return "it is unreachable"
@@ -172,7 +172,7 @@ class ErrantFiles(Background):
                             connection.sendall(chunk)
                     line = response.readline(_MAX_LINE).decode(errors="replace").strip()
         except (OSError, RaftError) as error:
-            return str(error)
+            return Message(error)
         return "" if line == "ok" else line or "it has closed the connection"
 
     def _store(self, file_id: str, contents: BinaryIO, size: int) -> None:
@@ -212,7 +212,7 @@ class ErrantFiles(Background):
         """
         if not _ID.fullmatch(file_id):
             raise _unknown(file_id)
-        problems = []
+        problems: list[Text] = []
         members = sorted(self._cluster.members(), key=lambda member: not member.reachable)
         places: list[tuple[str, Callable[[str, Path], None]]]
         places = [(member.name, partial(self._from_node, member)) for member in members]
@@ -229,7 +229,7 @@ class ErrantFiles(Background):
                     copy.close()
                     problems.append(f"{name}: its copy is damaged")
             except (OSError, RaftError, StoreError) as error:
-                problems.append(f"{name}: {error}")
+                problems.append(Message(f"{name}: ", error))
         raise _unknown(file_id, problems)
 
     def _from_node(self, member: MemberStatus, file_id: str, path: Path) -> None:

@@ -126,7 +126,7 @@ class Healer:
         if new != old:
             self._topology.record(term, change)
             level = logging.WARNING if new.state in (RejoinState.FAILED, RejoinState.REFUSED) else logging.INFO
-            logger.log(level, "rejoin of %s: %s", name, ": ".join(filter(None, (new.state, new.reason))))
+            logger.log(level, "rejoin of %s: %s", name, ": ".join(filter(None, (new.state, str(new.reason)))))
         return self._topology.metadata.rejoins[name] == new
 
 

@@ -74,7 +74,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
@@ -249,7 +249,7 @@ class IngestManager:
             self._restart = True
             self._changed.notify_all()
 
-    def switch_source(self, switch: Switch, leader_term: LeaderTerm, timeout: float) -> str | None:
+    def switch_source(self, switch: Switch, leader_term: LeaderTerm, timeout: float) -> Text | None:
         """Switch to another source while paused. Return None once the log records it and replication has resumed.
 
         Otherwise return the reason; nothing has changed and replication is still paused. Raises `DeadlineError` if
@@ -281,7 +281,7 @@ class IngestManager:
             return None
         return reason
 
-    def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> str | None:
+    def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> Text | None:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         started = time.monotonic()
         refused_at: float | None = None

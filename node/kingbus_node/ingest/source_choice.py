@@ -8,7 +8,7 @@ from typing import Final
 from kingbus_node.config.schema import Config
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Metadata
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 _PAGE: Final = "docs/tasks/recover-from-total-loss.md"
@@ -20,12 +20,14 @@ def undecided_archives(metadata: Metadata) -> Sequence[str]:
     return [continued.name] if continued is not None and metadata.awaits_source else metadata.foreign_archives
 
 
-def describe_choices(config: Config, metadata: Metadata) -> str:
+def describe_choices(config: Config, metadata: Metadata) -> Text:
     """Return the ways forward for `undecided_archives`, or '' if there are none."""
     if metadata.awaits_source:
-        return (
-            f"If {first_endpoint(config, metadata)} still is the source, run {suggest('source start')}, or switch to "
-            f"the server that replaced it. {describe_recovery(config)}"
+        return Message(
+            f"If {first_endpoint(config, metadata)} still is the source, run ",
+            suggest("source start"),
+            ", or switch to the server that replaced it. ",
+            describe_recovery(config),
         )
     if not metadata.foreign_archives:
         return ""

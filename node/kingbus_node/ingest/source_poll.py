@@ -41,6 +41,7 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +77,7 @@ class _Findings:
     """The last poll's findings about the dump with the number `connection`."""
 
     connection: int = 0
-    failure: str | None = None  # why the server behind the address could not be checked
+    failure: Text | None = None  # why the server behind the address could not be checked
     overdue_since: float | None = None  # see `AddressWatch`
     acknowledgers_missing: int = 0
     has_semi_sync: bool = False
@@ -147,8 +148,8 @@ class SourcePoll:
             )
             return replace(status, doubt=doubt, lag_seconds=status.lag_seconds or None)
         if found.failure is not None and status.quiet_seconds >= _QUIET_AFTER:
-            doubt = f"no transactions arrive, and a new connection to its address fails: {found.failure}"
-            return replace(status, doubt=doubt, lag_seconds=status.lag_seconds or None)
+            failing = Message("no transactions arrive, and a new connection to its address fails: ", found.failure)
+            return replace(status, doubt=failing, lag_seconds=status.lag_seconds or None)
         return status
 
     def _run(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None], delay: float) -> None:
@@ -171,7 +172,7 @@ class SourcePoll:
                     logger.warning("cannot poll the source; clients get its last known variables: %s", error)
                 if self._unchecked >= (1 if isinstance(error, Refused) else 2):  # a single timeout means little
                     advice = login_advice(error, current.endpoint, has_logged_in=True)
-                    self._findings = _Findings(current.connections, failure=f"{error}{advice}")
+                    self._findings = _Findings(current.connections, failure=Message(error, advice))
                 failing = True
                 if isinstance(error, Refused) and error.code in UNKNOWN_LOGIN:
                     pause = _AFTER_DENIED_LOGIN

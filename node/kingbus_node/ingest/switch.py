@@ -124,7 +124,7 @@ class SourceSwitcher:
         self._refuse_bypassing_failover(changes)
         with self.lock.hold("the source is being switched"):
             if self._cluster.expected_voters:
-                raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
+                raise ConsensusError(Message("replication has not started yet: ", self._cluster.waiting_for))
             self._ingest.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
             with self.paused(leader_term):
                 self.switch_paused(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
@@ -218,7 +218,7 @@ class SourceSwitcher:
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force, is_promotion, has_newest)
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
-            raise CommandRejected(f"cannot replicate from the new source: {reason}. Nothing was changed")
+            raise CommandRejected(Message("cannot replicate from the new source: ", reason, ". Nothing was changed"))
 
     def _check_source(
         self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool
@@ -328,7 +328,7 @@ def as_rejection() -> Iterator[None]:
     except (NotLeaderError, DeadlineMissedError):
         raise
     except ConfigError as error:
-        raise CommandRejected("; ".join(error.problems), Rejection.INVALID) from error
+        raise CommandRejected(Message.join("; ", error.problems), Rejection.INVALID) from error
     except ChangeRefusedError as error:
         raise _rejection(error, Rejection.CONFLICT) from error
     except UnknownFileNameError as error:

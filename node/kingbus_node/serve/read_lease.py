@@ -25,6 +25,7 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.store.log import Log
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -61,7 +62,7 @@ class ReadLease(Background):
         self.renew()
         super().start()
 
-    def unready_reason(self) -> str | None:
+    def unready_reason(self) -> Text | None:
         """Return why this node may not serve, as a status message, or None if it may."""
         blocked = self._consensus.ineligible_reason
         if blocked is not None:
@@ -70,13 +71,13 @@ class ReadLease(Background):
         if age <= self._duration:
             return None
         if age == math.inf or not self._caught_up_at:  # 0 is the host's boot time, long before the node started
-            return "this node has not caught up with a quorum yet" + self._lag_suffix()
-        return f"this node was last caught up with a quorum {age:.1f} s ago" + self._lag_suffix()
+            return Message("this node has not caught up with a quorum yet", self._lag_suffix())
+        return Message(f"this node was last caught up with a quorum {age:.1f} s ago", self._lag_suffix())
 
-    def _lag_suffix(self) -> str:
+    def _lag_suffix(self) -> Text:
         waiting = self._consensus.waiting_for
         if waiting is not None:
-            return f": {waiting}"
+            return Message(": ", waiting)
         missing = self._consensus.known_commit_index - self._consensus.commit_index
         return f": it is {missing} entries behind" if missing > 0 else ""
 

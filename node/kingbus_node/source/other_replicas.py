@@ -23,13 +23,15 @@ from kingbus_node.dbserver.semi_sync_dumps import (
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
-HOW_TO_ACKNOWLEDGE_AGAIN: Final = (
-    f"If no other system fails this source over, run {suggest('source set --forget-other-replicas')}, or set "
-    "source.acknowledge to always"
+HOW_TO_ACKNOWLEDGE_AGAIN: Final = Message(
+    "If no other system fails this source over, run ",
+    suggest("source set --forget-other-replicas"),
+    ", or set source.acknowledge to always",
 )
 
 

@@ -38,6 +38,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import in_thread
 
@@ -222,11 +223,11 @@ class SourceReader:
                 self._context.log.state.file is not None,
                 self._settings.failover.mode != "off",
             )
-            advice += login_advice(error, endpoint, has_logged_in=has_logged_in, has_failover=has_failover)
+            login = login_advice(error, endpoint, has_logged_in=has_logged_in, has_failover=has_failover)
             dumps = ExtraDumps(endpoint, self._settings, self._context.interrupter)
             lacked = self._missing.find(error, self.tracker.info, dumps)
             cause = error.known_cause or (Cause.OTHER_HISTORY if isinstance(error, Diverged) else None)
-            self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, cause, lacked)
+            self._fail(SourceState.REFUSED, Message(error, advice, login), error.missing, cause, lacked)
         except (ServerError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
             if self._is_reconnecting and isinstance(error, Disconnected):
@@ -269,13 +270,13 @@ class SourceReader:
     def _fail(
         self,
         state: SourceState,
-        reason: Exception | str,
+        reason: Exception | Text,
         missing: str | None = None,
         cause: Cause | None = None,
         lacked: MissingTransactions | None = None,
     ) -> None:
         if not self._stopped.is_set():  # otherwise `stop` is the cause
-            self.tracker.record_failure(state, str(reason) or type(reason).__name__, missing, cause, lacked)
+            self.tracker.record_failure(state, Message(reason) or type(reason).__name__, missing, cause, lacked)
 
     def _commit_pending(self) -> None:
         """Wait for all proposals to commit and cancel any open transaction, so that the end of the log is known."""
@@ -291,17 +292,19 @@ class SourceReader:
                 raise Stopped("stopped while waiting for the log")
 
 
-def _advice(error: Refused, endpoint: Address, *, by_position: bool) -> str:
+def _advice(error: Refused, endpoint: Address, *, by_position: bool) -> Text:
     """Return the advice to append to the refusal of a source that has diverged, if any."""
     if isinstance(error, Diverged) and by_position:
-        return (
-            ". Without GTIDs, the log can continue only this server's own history. To begin a new one, run "
-            f"{suggest('source switch', endpoint, '--reset-log')}, and rebuild the replicas"
+        return Message(
+            ". Without GTIDs, the log can continue only this server's own history. To begin a new one, run ",
+            suggest("source switch", endpoint, "--reset-log"),
+            ", and rebuild the replicas",
         )
     if isinstance(error, Diverged) and not error.missing:
         # Files and positions differ. Only an administrator can tell whether the GTIDs denote the same transactions.
-        return (
-            " (If this is the correct server and it has lost no data, run "
-            f"{suggest('source switch', endpoint)} to resume by GTID.)"
+        return Message(
+            " (If this is the correct server and it has lost no data, run ",
+            suggest("source switch", endpoint),
+            " to resume by GTID.)",
         )
     return ""

@@ -23,6 +23,7 @@ from kingbus_node.dbserver.errors import (
 )
 from kingbus_node.source.errors import Diverged, PositionGone
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import ErrorCode
 
@@ -34,9 +35,9 @@ ANONYMOUS_WHILE_ON: Final = (
 _TRANSIENT_ERRORS: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 4031})
 """Transient errors: shutdown, killed connection, network errors, too many connections and timeouts."""
 
-_WRONG_PASSWORD: Final = (
-    "the password in this node's source.password_file; if another node has the correct one, run "
-    f"{suggest('leader transfer')}"
+_WRONG_PASSWORD: Final = Message(
+    "the password in this node's source.password_file; if another node has the correct one, run ",
+    suggest("leader transfer"),
 )
 _WRONG_PLUGIN: Final = "that the account exists, and uses an authentication plugin that the server has loaded"
 
@@ -111,30 +112,35 @@ def _classify_binlog_error(error: DumpError, purged: str) -> Refused:
     return Refused("the source cannot send its binlog", cause=error, code=error.code)
 
 
-def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, has_failover: bool = False) -> str:
+def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, has_failover: bool = False) -> Text:
     """Return the advice to append to an error, if it is a refused login. `has_logged_in`: the cluster has had a source.
 
     A server does not tell a missing account from a wrong password, nor who it is before the login.
     """
     is_unknown = isinstance(error, UnknownKeyError) or (isinstance(error, LoginRefused) and error.code in UNKNOWN_LOGIN)
     if is_unknown and has_logged_in and has_failover:  # only a promotion changes the source
-        return (
-            ". If another server has this address now, as after the loss of a volume, the source is down: run "
-            f"{suggest('source promote')}. Otherwise restore the cluster's account or the server's key"
+        return Message(
+            ". If another server has this address now, as after the loss of a volume, the source is down: run ",
+            suggest("source promote"),
+            ". Otherwise restore the cluster's account or the server's key",
         )
-    prepare = f"run {suggest('source prepare', endpoint, '--to', 'DIR')} with the directory of the cluster's files"
+    prepare = Message(
+        "run ", suggest("source prepare", endpoint, "--to", "DIR"), " with the directory of the cluster's files"
+    )
     if isinstance(error, UnknownKeyError):
-        return (
-            f". A new primary has another key, and may lack the account too: {prepare}, and give every node the "
-            "source.public_key_file that it extends"
+        return Message(
+            ". A new primary has another key, and may lack the account too: ",
+            prepare,
+            ", and give every node the source.public_key_file that it extends",
         )
     if not isinstance(error, LoginRefused) or error.code not in UNKNOWN_LOGIN:
         return ""
-    moved = (
+    moved = Message(
         ". If this address now leads to another server, as after a failover, that one may lack the account: create it "
-        f"there, or {prepare}"
+        "there, or ",
+        prepare,
     )
     if error.code == ER_HOST_NOT_PRIVILEGED:  # no account at all may log in from this host
         return moved if has_logged_in else ""
-    suspect = _WRONG_PLUGIN if error.code == ER_PLUGIN_IS_NOT_LOADED else _WRONG_PASSWORD
-    return f"{moved}. Otherwise check {suspect}" if has_logged_in else f". Check {suspect}"
+    suspect: Text = _WRONG_PLUGIN if error.code == ER_PLUGIN_IS_NOT_LOADED else _WRONG_PASSWORD
+    return Message(moved, ". Otherwise check ", suspect) if has_logged_in else Message(". Check ", suspect)

@@ -25,6 +25,7 @@ from kingbus_node.config.schema import MAX_PATIENCE, Config, SourceSettings, Tls
 from kingbus_node.store.entry import Json
 from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
@@ -137,10 +138,12 @@ def drops_source(source: str, listed: Iterable[str], wanted: SourceSettings) -> 
     return wanted.failover.mode != "off" and source in listed and source not in map(str, wanted.servers)
 
 
-def describe_dropped_source(source: str) -> str:
-    return (
+def describe_dropped_source(source: str) -> Message:
+    return Message(
         f"the current source {source} is in neither source.endpoints nor source.failover.candidates. List that address "
-        f"again. To remove the server on purpose, first run {suggest('source promote')}, which fences it"
+        "again. To remove the server on purpose, first run ",
+        suggest("source promote"),
+        ", which fences it",
     )
 
 
@@ -177,7 +180,7 @@ def with_stopped(config: Config, metadata: Metadata, value: bool) -> StoredSetti
     return replace(_updated(metadata.settings, _stored_settings(config, metadata)), stopped=value)
 
 
-def override_warnings(config: Config, metadata: Metadata) -> list[str]:
+def override_warnings(config: Config, metadata: Metadata) -> list[Text]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
     local = seed(config).configured
     known = _configured(config, metadata)
@@ -185,17 +188,18 @@ def override_warnings(config: Config, metadata: Metadata) -> list[str]:
         known = {**known, "tls": local["tls"]}
     if metadata.reset_file:  # a reset chooses its own start
         known = {**known, "start": local["start"]}
-    warnings = []
+    warnings: list[Text] = []
     for key in KEYS:
         if key not in known or known[key] == local[key]:
             continue
         if key == "endpoints" and _was_promoted(config, known[key]):
             continue
         command = suggest("source switch") if key == "endpoints" else suggest("source set")
-        warnings.append(
+        difference = (
             f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses "
-            f"{_format(known[key])}. The file applies only to new clusters: use {command}"
+            f"{_format(known[key])}"
         )
+        warnings.append(Message(difference, ". The file applies only to new clusters: use ", command))
     return warnings
 
 

@@ -18,6 +18,7 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.entry_builder import IngestCounters
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.wire.compression import UNCOMPRESSED
 
 logger = logging.getLogger(__name__)
@@ -43,7 +44,7 @@ class SourceStatus:
 
     state: SourceState  # REFUSED if any endpoint is refused
     endpoint: Address
-    error: str | None = None  # the last error of each endpoint; None while connected
+    error: Text | None = None  # the last error of each endpoint; None while connected
     missing: str | None = None  # the GTIDs that caused a refusal
     cause: Cause | None = None
     version: str | None = None
@@ -71,7 +72,7 @@ class SourceStatus:
     is_silent: bool = False  # the source has missed a heartbeat, or has not answered a new reader for as long
     connections: int = 0  # how many dumps have reached a file. While connected, it identifies the current one
     quiet_seconds: float = 0.0  # since the dump began or brought a transaction
-    doubt: str | None = None  # why a dump that is connected may not bring the source's transactions
+    doubt: Text | None = None  # why a dump that is connected may not bring the source's transactions
     source_has_semi_sync: bool = False  # it has semi-sync on, even if Kingbus does not acknowledge
     acknowledgers_missing: int = 0  # how many more semi-sync replicas the source needs, if Kingbus is none of them
     retention: BinlogRetention | None = None  # as last read from the server `identity`
@@ -98,7 +99,7 @@ class _Health:
     """The fields of `SourceStatus` that change together, in one object so that other threads see them atomically."""
 
     state: SourceState
-    error: str | None = None
+    error: Text | None = None
     missing: str | None = None
     cause: Cause | None = None
     missing_transactions: MissingTransactions | None = None
@@ -145,7 +146,7 @@ class StatusTracker:
     def record_failure(
         self,
         state: SourceState,
-        text: str,
+        text: Text,
         missing: str | None,
         cause: Cause | None,
         missing_transactions: MissingTransactions | None = None,
@@ -159,9 +160,10 @@ class StatusTracker:
         self._failures[self.endpoint] = failure
         known = [(item, self._failures[item]) for item in self._endpoints if item in self._failures]
         refused = [item for _, item in known if item.state is SourceState.REFUSED]
+        errors = [Message(item, ": ", failed.error) for item, failed in known]
         self._health = _Health(
             SourceState.REFUSED if refused else state,
-            "; ".join(f"{item}: {failed.error}" for item, failed in known) if len(known) > 1 else text,
+            Message.join("; ", errors) if len(errors) > 1 else text,
             next((item.missing for item in refused if item.missing), None),
             next((item.cause for item in refused if item.cause), cause),
             next((item.missing_transactions for item in refused if item.missing_transactions), None),

@@ -4,35 +4,47 @@ A `Problem` says what is wrong, why, and what to do. Its commands are `Suggestio
 finds a problem does not know who will read it, so only the program that shows it calls `Message.render`, with its
 reader's `Spelling`. ``str`` gives the neutral form, which goes into logs and into the text fields of JSON.
 
-To add to a problem, put it into another one as its cause, or into a `Message`. To use a part of it, read that field.
-Never cut its text apart.
+To add to a problem, put it into another one as its cause, or into a `Message`. An f-string or ``str`` would turn its
+commands into text, which is then shown as it is. To use a part of a problem, read that field.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TypeAlias
+from itertools import groupby
+from typing import TYPE_CHECKING, Self, TypeAlias
 
 from kingbus_node.util.suggestions import Spelling, Suggestion
 
+# mypy is not told that a message is a string, so that it refuses `+` and `str.join`, which would lose the commands.
+if TYPE_CHECKING:
+    _String = object
+else:
+    _String = str
 
-@dataclass(frozen=True, slots=True, init=False)
-class Message:
-    """Text with commands as typed parts: ``Message("Run ", suggest("source promote"), " first")``."""
+
+class Message(_String):
+    """Text with commands as typed parts: ``Message("Run ", suggest("source promote"), " first")``.
+
+    It is also a string with the neutral form, so it can be compared with other texts, logged, and written as JSON.
+    """
 
     parts: tuple[str | Suggestion, ...]
 
-    def __init__(self, *pieces: object) -> None:
+    def __new__(cls, *pieces: object) -> Self:
         """Join the pieces. A message, a problem or a `ProblemError` keeps its commands, and the rest becomes text."""
-        parts: list[str | Suggestion] = []
-        for piece in pieces:
-            for part in _parts_of(piece):
-                if isinstance(part, str) and parts and isinstance(parts[-1], str):
-                    parts[-1] += part
-                elif part != "":
-                    parts.append(part)
-        object.__setattr__(self, "parts", tuple(parts))
+        parts = _join_texts([part for piece in pieces for part in _parts_of(piece)])
+        message: Self = str.__new__(cls, "".join(map(str, parts)))  # type: ignore[type-var]
+        message.parts = parts
+        return message
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, _source: object, _handler: object) -> object:
+        """Let a field of the admin API hold a message. Its JSON schema is that of a string."""
+        from pydantic_core import core_schema
+
+        return core_schema.json_or_python_schema(core_schema.str_schema(), core_schema.is_instance_schema(cls))
 
     @classmethod
     def join(cls, separator: str, items: Iterable[object]) -> Message:
@@ -48,16 +60,11 @@ class Message:
 
     def render(self, spelling: Spelling) -> str:
         """Return the text for one reader, with each command between backticks, ready to be pasted."""
-        rendered = []
-        for part in self.parts:
-            if isinstance(part, Suggestion):
-                rendered.append(f"`{spelling.command(part)}`")
-            else:
-                rendered.append(spelling.message(part))  # it may quote a text field that a node has sent
-        return "".join(rendered)
+        return "".join(f"`{spelling.command(part)}`" if isinstance(part, Suggestion) else part for part in self.parts)
 
-    def __str__(self) -> str:
-        return "".join(map(str, self.parts))
+    def edit_text(self, edit: Callable[[str], str]) -> Message:
+        """Return a message in which `edit` has changed each stretch of text, and no command."""
+        return Message(*(part if isinstance(part, Suggestion) else edit(part) for part in self.parts))
 
     def __bool__(self) -> bool:
         return bool(self.parts)
@@ -119,6 +126,17 @@ def _as_data(cause: AnyCause) -> Text | Problem:
     if isinstance(cause, BaseException):
         return str(cause)
     return cause
+
+
+def _join_texts(parts: Iterable[str | Suggestion]) -> tuple[str | Suggestion, ...]:
+    """Join the texts that follow one another, and leave out empty ones."""
+    joined: list[str | Suggestion] = []
+    for are_commands, neighbours in groupby(parts, lambda part: isinstance(part, Suggestion)):
+        if are_commands:
+            joined += neighbours
+        elif text := "".join(map(str, neighbours)):
+            joined.append(text)
+    return tuple(joined)
 
 
 def _parts_of(piece: object) -> tuple[str | Suggestion, ...]:

@@ -1,18 +1,17 @@
 """Builds the commands that messages suggest, and spells them for the user who reads the message.
 
 The code that writes a message does not know how its reader reaches the cluster: a node's message can end up in a
-terminal, in the kubectl plugin or in a BinlogCluster's status. So a message carries each command in one neutral form,
-which nodes of every release use: ``kingbus`` and its shell-quoted words, between backticks. The program that shows
-the message turns that form into a command that can be pasted, with a `Spelling`.
+terminal, in the kubectl plugin or in a BinlogCluster's status. So a message carries each command as a `Suggestion`,
+which is only its words. The program that shows the message turns them into a command that can be pasted, with a
+`Spelling`. Logs and plain JSON have the neutral form: ``kingbus`` and the shell-quoted words, between backticks.
 
 Advice that is only an option, or a command of another program, takes each of its values through `shell_words`.
 """
 
 from __future__ import annotations
 
-import re
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
@@ -21,8 +20,6 @@ PROGRAM: Final = "kingbus"
 PLUGIN: Final = "kubectl kingbus"
 LOCAL_COMMANDS: Final = ("certs", "completion", "demo", "node", "setup")
 """The commands that have no meaning for a BinlogCluster, and are never spelt for the plugin."""
-
-_IN_MESSAGE: Final = re.compile(r"""`(kubectl )?kingbus ((?:[^`'"\n]|'[^']*'|"[^"]*")+)`""")
 
 
 def shell_words(*values: object) -> str:
@@ -68,27 +65,11 @@ class Spelling:
 
     def command(self, suggestion: Suggestion) -> str:
         """Return the whole command line."""
-        return self._complete(suggestion.words, shell_words(*suggestion.words))
-
-    def message(self, text: str) -> str:
-        """Spell every command in a message. A second call changes nothing more."""
-        return _IN_MESSAGE.sub(self._replace, text) if PROGRAM in text else text
-
-    def _replace(self, match: re.Match[str]) -> str:
-        names_plugin, written = match.groups()
-        try:
-            words = shlex.split(written)
-        except ValueError:
-            return match[0]
-        if not words or (names_plugin and not self.is_plugin):
-            return match[0]
-        return f"`{self._complete(words, written)}`"
-
-    def _complete(self, words: Sequence[str], written: str) -> str:
+        words = suggestion.words
         if self.is_plugin and words[0] in LOCAL_COMMANDS:
-            return f"{PROGRAM} {written}"
-        options = map(shell_words, self.cluster_options(Suggestion(tuple(words))))
-        return " ".join([PLUGIN if self.is_plugin else PROGRAM, written, *options])
+            return f"{PROGRAM} {shell_words(*words)}"
+        program = PLUGIN if self.is_plugin else PROGRAM
+        return f"{program} {shell_words(*words, *self.cluster_options(suggestion))}"
 
 
 FOR_PLUGIN: Final = Spelling(is_plugin=True)

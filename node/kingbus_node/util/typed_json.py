@@ -27,7 +27,7 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
 
     With `new_names`, a Literal or an enum also takes a string that only a later release knows.
     """
-    if type(value) is kind or (kind is float and type(value) is int):
+    if type(value) is kind or (kind is float and type(value) is int) or (kind is str and isinstance(value, str)):
         return value
     origin = get_origin(kind)
     if origin in (Union, UnionType):

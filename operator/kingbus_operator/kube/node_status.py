@@ -1,19 +1,22 @@
 """Turns a node's responses into the views that the planner reads.
 
 A response is decoded into the types of `kingbus_node.api`, which the nodes use to write it. A tenant chooses the nodes'
-image, so whatever goes on into a BinlogCluster's status is limited in size. Nodes suggest commands as text, and some of
-these texts are respelt here for the kubectl plugin.
+image, so whatever goes on into a BinlogCluster's status is limited in size. The commands in advice about the
+source and its candidates are spelt for the kubectl plugin. Those about a single node keep the neutral form.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from typing import TypeVar
 
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Member, Status
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, NextFailover, Protection, SavedErrant, ServerHealth
 from kingbus_node.api.source import Source, SourceDetails
+from kingbus_node.api.typed_messages import MESSAGE_KEY, decode_messages
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import FOR_PLUGIN
 from kingbus_operator.kube.lenient import decode_leniently
 from kingbus_operator.planning.observed import (
@@ -30,6 +33,8 @@ from kingbus_operator.planning.observed import (
     dig_list,
 )
 
+_Record = TypeVar("_Record")
+
 _NODES = "-nodes."
 """A substring of every pod's address, in any namespace: the end of the headless Service's name."""
 
@@ -39,6 +44,7 @@ _MAX_MEMBERS = 100
 _MAX_REASONS = 20
 _MAX_REASON_LENGTH = 1000
 _MAX_SOURCE_ITEMS = 100  # of the source's endpoints, and of its warnings
+_MAX_PARTS = 100  # of a message, and the words of a command
 _MAX_ITEMS = 32  # of any other list
 _MAX_ITEM_LENGTH = 600
 _MAX_POD_NAME_LENGTH = 63
@@ -53,6 +59,8 @@ _USED_ITEMS = {
     "saved_errant": slice(-_MAX_ITEMS, None),
     "nodes": slice(-_MAX_ITEMS, None),
     "foreign": slice(-_MAX_ITEMS, None),
+    MESSAGE_KEY: slice(_MAX_PARTS),
+    "command": slice(_MAX_PARTS),
 }
 """The items that are decoded, by the name of their list. Add a list here before reading it from a decoded type."""
 
@@ -64,7 +72,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
     release does not send, so `response` itself is asked where the difference matters.
     """
     _check_raft_state(response)
-    status = decode_leniently(Status, with_short_lists(response))
+    status = decode_response(Status, response)
     raw_servers = dig_list(response, "servers")[-_MAX_ITEMS:]
     return NodeView(
         role=status.role,
@@ -72,11 +80,11 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         leader=_text(status.leader),
         quorum=status.quorum,
         ready=status.ready,
-        reasons=tuple(reason[:_MAX_REASON_LENGTH] for reason in status.reasons),
+        reasons=tuple(str(reason)[:_MAX_REASON_LENGTH] for reason in status.reasons),
         members=tuple(_member(member, host) for member in status.members),
         source=_source(status.source, response, source_response),
-        executed=status.gtid.executed[:MAX_TEXT_LENGTH],
-        purged=status.gtid.purged[:MAX_TEXT_LENGTH],
+        executed=status.gtid.executed,
+        purged=status.gtid.purged,
         position=_text(status.gtid.position),
         replicas=len(dig_list(response, "replicas")),
         protected=_protection(status.protected),
@@ -84,8 +92,8 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         archive=_archive(status.archive),
         health=_health(status.verdict),
         version=_text(status.version),
-        cluster=status.cluster_id[:MAX_TEXT_LENGTH],
-        incarnation=status.disk[:MAX_TEXT_LENGTH],
+        cluster=status.cluster_id,
+        incarnation=status.disk,
         empty=_is_empty(response),
         last_index=status.last_index,
         last_term=status.last_term,
@@ -106,23 +114,31 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
 
 def bootstrap_warnings(result: BootstrapResult) -> list[str]:
     """Return the first warnings of a bootstrap, for its Event."""
-    return [FOR_PLUGIN.message(warning[:MAX_TEXT_LENGTH]) for warning in result.warnings[:_MAX_WARNINGS] if warning]
+    return [_for_plugin(warning) for warning in result.warnings[:_MAX_WARNINGS] if warning]
 
 
-def with_short_lists(response: object) -> object:
-    """Return a JSON value with each list cut to its `_USED_ITEMS`, at any depth. All other lists become empty.
+def decode_response(kind: type[_Record], response: object) -> _Record:
+    """Return the parts of a response that the operator uses as the dataclass `kind`."""
+    return decode_leniently(kind, decode_messages(within_limits(response)))
+
+
+def within_limits(response: object) -> object:
+    """Return a JSON value with each list cut to its `_USED_ITEMS`, at any depth. All other lists become empty. Strings
+    are cut to `MAX_TEXT_LENGTH`.
 
     Decoding blocks the event loop that all clusters share, and takes 0.4 s for the longest list that a node may send.
     """
+    if isinstance(response, str):
+        return response[:MAX_TEXT_LENGTH]
     if not isinstance(response, dict):
         return response
     shortened: dict[str, object] = {}
     for name, value in response.items():
         if isinstance(value, list):
             used = value[_USED_ITEMS[name]] if name in _USED_ITEMS else []
-            shortened[name] = [with_short_lists(item) for item in used]
+            shortened[name] = [within_limits(item) for item in used]
         else:
-            shortened[name] = with_short_lists(value)
+            shortened[name] = within_limits(value)
     return shortened
 
 
@@ -157,7 +173,7 @@ def _member(member: Member, host: str) -> MemberView:
 
 
 def _source(source: Source, response: Mapping[str, object], source_response: Mapping[str, object]) -> SourceView:
-    details = decode_leniently(SourceDetails, with_short_lists(source_response))
+    details = decode_response(SourceDetails, source_response)
     settings = source_response.get("settings")  # stays JSON, because it is compared with the body of a request
     reports_semi_sync = isinstance(dig(response, "source", "semi_sync"), bool)
     reports_endpoints = isinstance(dig(settings, "endpoints"), list)
@@ -170,23 +186,22 @@ def _source(source: Source, response: Mapping[str, object], source_response: Map
         configured=tuple(details.settings.endpoints) if reports_endpoints else None,
         settings=settings if isinstance(settings, Mapping) else None,
         missing=_text(details.missing),
-        warnings=tuple(details.warnings),
+        warnings=tuple(map(str, details.warnings)),
     )
 
 
 def _protection(protection: Protection | None) -> tuple[str, str] | None:
     if protection is None or not protection.state:
         return None
-    why = FOR_PLUGIN.message("; ".join(protection.reasons))
-    return protection.state[:MAX_TEXT_LENGTH], why[:MAX_TEXT_LENGTH]
+    return protection.state, _for_plugin(Message.join("; ", protection.reasons))
 
 
 def _health(health: Health | None) -> tuple[str, str] | None:
     if health is None:
         return None
     state = _text(health.state)
-    text = _text(health.summary or health.text)  # older nodes have no summary
-    return (state, FOR_PLUGIN.message(text)) if state and text else None
+    text = _for_plugin(health.summary or health.text)  # older nodes have no summary
+    return (state, text) if state and text else None
 
 
 def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
@@ -199,7 +214,7 @@ def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
         last_backup=_moment(archive.last_backup),
         last_backup_id=_text(archive.last_backup_id),
         foreign=_text(", ".join(archive.foreign)),
-        choices=FOR_PLUGIN.message(archive.choices[:MAX_TEXT_LENGTH]),
+        choices=_for_plugin(archive.choices),
         awaits_source=archive.awaits_source,
     )
 
@@ -207,7 +222,7 @@ def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
 def _config(config: ConfigStatus | None) -> ConfigView | None:
     if config is None:
         return None
-    return ConfigView(config.file_sha256[:MAX_TEXT_LENGTH], _text(config.error))
+    return ConfigView(config.file_sha256, _text(config.error))
 
 
 def _servers(status: Status, raw_servers: list[object]) -> tuple[ServerView, ...]:
@@ -225,7 +240,7 @@ def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
         reads_only=server.reads_only,
         takes_reads=server.takes_reads,
         lag_seconds=_seconds(server.applied_lag_seconds),
-        problem=FOR_PLUGIN.message(_brief(server.error or server.obstacle)),
+        problem=_brief(_for_plugin(server.error or server.obstacle)),
     )
 
 
@@ -241,7 +256,7 @@ def _source_change(status: Status) -> SourceChangeView | None:
 def _failover_obstacle(next_failover: NextFailover | None) -> str | None:
     if next_failover is None or next_failover.state != "blocked":
         return None
-    return FOR_PLUGIN.message(_brief(next_failover.text))
+    return _brief(_for_plugin(next_failover.text))
 
 
 def _rejoin(server: str, rejoin: AutomaticRejoin) -> RejoinView:
@@ -249,8 +264,8 @@ def _rejoin(server: str, rejoin: AutomaticRejoin) -> RejoinView:
         server=_brief(server),
         promotion=rejoin.promotion,
         state=_brief(rejoin.state),
-        reason=_brief(rejoin.reason),
-        advice=_brief(rejoin.advice),
+        reason=_brief(_for_plugin(rejoin.reason)),
+        advice=_brief(_for_plugin(rejoin.advice)),
     )
 
 
@@ -268,9 +283,14 @@ def _saved_errant(saved: SavedErrant) -> SavedErrantView:
     )
 
 
-def _text(text: str | None) -> str | None:
+def _for_plugin(text: Text) -> str:
+    """Return a text of limited length, with its commands spelt for the kubectl plugin."""
+    return Message(text).render(FOR_PLUGIN)[:MAX_TEXT_LENGTH]
+
+
+def _text(text: Text | None) -> str | None:
     """Return a text of limited length, or None for an empty one."""
-    return text[:MAX_TEXT_LENGTH] if text else None
+    return str(text)[:MAX_TEXT_LENGTH] if text else None
 
 
 def _brief(text: str) -> str:

@@ -15,11 +15,11 @@ from typing import Self
 import aiohttp
 
 from kingbus_node.api.cluster import BootstrapResult
+from kingbus_node.api.typed_messages import ACCEPT
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
 from kingbus_operator.kube.client import read
-from kingbus_operator.kube.lenient import decode_leniently
-from kingbus_operator.kube.node_status import MAX_TEXT_LENGTH, bootstrap_warnings, node_view, with_short_lists
+from kingbus_operator.kube.node_status import MAX_TEXT_LENGTH, bootstrap_warnings, decode_response, node_view
 from kingbus_operator.planning.observed import NodeView
 
 _POLL_TIMEOUT = aiohttp.ClientTimeout(total=3)
@@ -96,7 +96,7 @@ class HttpNodes:
         if continue_archive:
             body["continue_archive"] = True
         response = await self._call(target, "POST", "/v1/init", body)
-        result = decode_leniently(BootstrapResult, with_short_lists(response))
+        result = decode_response(BootstrapResult, response)
         if result.fetching:
             raise NodeError(f"{target.host} is still reading the archive")
         return bootstrap_warnings(result)
@@ -140,6 +140,7 @@ class HttpNodes:
         address = f"[{target.ip}]" if ":" in target.ip else target.ip
         headers = {
             "Authorization": f"Bearer {target.token}",
+            "Accept": ACCEPT,
             "Accept-Encoding": "identity",
             "X-Kingbus-User": "kingbus-operator",  # for the nodes' audit lines
         }

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from kingbus_node.util.problems import Message, Problem, Text
-from kingbus_node.util.suggestions import FOR_PLUGIN, Suggestion
+from kingbus_node.util.suggestions import FOR_PLUGIN
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, dig_list
 
@@ -41,12 +41,8 @@ class Condition:
 
 
 def as_written(text: Text) -> str:
-    """Return a text as it goes into the status, with the operator's commands spelt for the kubectl plugin.
-
-    Text that quotes a node is left as it is: `kube.node_status` decides which of that is respelt.
-    """
-    parts = Message(text).parts
-    return "".join(f"`{FOR_PLUGIN.command(part)}`" if isinstance(part, Suggestion) else part for part in parts)
+    """Return a text as it goes into the status, with its commands spelt for the kubectl plugin."""
+    return Message(text).render(FOR_PLUGIN)
 
 
 def stored_conditions(status: Json) -> Mapping[str, Json]:

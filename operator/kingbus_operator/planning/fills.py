@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from kingbus_node.util.suggestions import FOR_PLUGIN
+from kingbus_node.util.stored_messages import read_message
 from kingbus_operator.api.types import AutoFill, Json
 from kingbus_operator.build.common import Inputs, digest, manifest, with_metadata
 from kingbus_operator.build.configmap import address
@@ -20,6 +20,7 @@ from kingbus_operator.build.fills import fill_pod
 from kingbus_operator.build.job_pods import job_labels
 from kingbus_operator.planning.actions import StartFill
 from kingbus_operator.planning.backup_jobs import stall_reason, waiting_reason
+from kingbus_operator.planning.conditions import as_written
 from kingbus_operator.planning.observed import JobView, NodeView, dig, dig_list
 
 FIRST_DELAY: Final = 30
@@ -178,7 +179,8 @@ def _error(job: JobView) -> str:
                 text = log.rpartition("\nError: " if "\nError: " in log else "\n")[2]
                 if code != 1 or not text:
                     text = f"its pod ended with code {code} ({dig(ended, 'reason')})"
-                return " ".join(FOR_PLUGIN.message(text).split())[:_MAX_ERROR_LENGTH].rstrip(".")
+                spelt = as_written(read_message(text))  # a log has only text
+                return " ".join(spelt.split())[:_MAX_ERROR_LENGTH].rstrip(".")
     return "its pod was deleted or evicted"
 
 

@@ -48,6 +48,8 @@ reference is available as OpenAPI at `/openapi.json`.
   also has a [`code` and `parts`](#rejected-commands).
 - **Problems** that make the cluster degraded or down are the [findings](#finding) of the status. Tell them apart by
   their [code](#problem-codes), because their wording may change.
+- **Messages** are strings, with each suggested command between backticks. Kingbus's own programs ask for
+  `application/vnd.kingbus.typed+json`, which has those commands as lists of words. That format is internal.
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.
 - **Former names** of paths, parameters and request fields still work, and OpenAPI lists them as deprecated. The
   command line sends them, so that it works with a node of any release.

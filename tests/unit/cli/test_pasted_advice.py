@@ -11,6 +11,7 @@ from support.pasting import pasted
 from kingbus_node.binlog.table_names import TableName, TablePattern
 from kingbus_node.cli.binlogs.find import _mysqlbinlog_command
 from kingbus_node.cli.output import Report, printable
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import FOR_PLUGIN, Spelling, shell_words, suggest
 
 pytestmark = pytest.mark.parametrize(
@@ -31,7 +32,7 @@ def test_option_selects_the_table(name, tmp_path):
 
 def test_command_in_a_message_and_the_users_own_options(name, tmp_path):
     spelling = Spelling(cluster_options=lambda _suggestion: ["--ca-file", name])
-    command = printable(spelling.message(str(suggest("replicas forget", name))))[1:-1]
+    command = printable(Message(suggest("replicas forget", name)).render(spelling))[1:-1]
     assert pasted(command, tmp_path) == ["kingbus", "replicas", "forget", name, "--ca-file", name]
 
 

@@ -17,6 +17,7 @@ from kingbus_node.cli import main
 from kingbus_node.cli.kubectl.dispatch import parser as plugin_parser
 from kingbus_node.cli.output import escaped, printable
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options, remember_words
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 
@@ -58,17 +59,18 @@ def shown(typed, message):
     ],
 )
 def test_suggestion_keeps_the_program_and_the_options_of_the_cluster(typed, suggested, expected):
-    assert shown(typed, f"Run {suggest(suggested)}.") == f"Run `{expected}`."
+    assert shown(typed, Message("Run ", suggest(suggested), ".")) == f"Run `{expected}`."
 
 
 @pytest.mark.parametrize("word", ["[::1]:3306", "d.`a b`", "it's", '"', "$(id)", "`kingbus status`"])
 def test_argument_stays_one_word(word):
-    command = shown("kubectl kingbus status -nshop", str(suggest("binlogs undo --table", word)))
+    command = shown("kubectl kingbus status -nshop", Message(suggest("binlogs undo --table", word)))
     assert shlex.split(command[1:-1]) == ["kubectl", "kingbus", "binlogs", "undo", "--table", word, "-nshop"]
 
 
 def test_command_in_a_pod_suggests_the_plugin_and_none_of_the_pods_files(monkeypatch):
-    typed, message = "kingbus backup list --config=/etc/kingbus/config/kingbus.yaml", "`kingbus backup create`"
+    typed = "kingbus backup list --config=/etc/kingbus/config/kingbus.yaml"
+    message = Message(suggest("backup create"))
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     assert shown(typed, message) == message
     plugin = copy_context()

@@ -13,9 +13,12 @@ from unit.admin.fakes import STATUS
 
 from kingbus_node.api.cluster import Status
 from kingbus_node.api.failover import ServerHealth
+from kingbus_node.api.typed_messages import encode_messages
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import decode, encode
 from kingbus_operator.kube.lenient import decode_leniently
-from kingbus_operator.kube.node_status import node_view, with_short_lists
+from kingbus_operator.kube.node_status import node_view, within_limits
 
 SERVER = ServerHealth("db:3306", "source", "up")
 RESPONSE = json.loads(json.dumps(encode(replace(STATUS, servers=[SERVER]))))
@@ -72,11 +75,19 @@ def test_lists_and_texts_are_limited():
     assert (len(view.servers[0].problem), len(view.reasons[0]), len(view.leader)) == (600, 1000, 8192)
 
 
+@pytest.mark.parametrize("as_sent", [encode_messages, str], ids=["this release", "older release"])
+def test_advice_about_a_rejoin_is_spelt_for_the_plugin(as_sent):
+    advice = as_sent(Message("Run ", suggest("source rejoin", "db:3306", "--rebuild")))
+    server = encode(SERVER) | {"rejoin": {"state": "refused", "promotion": 2, "advice": advice}}
+    view = node_view(RESPONSE | {"servers": [server]}, {})
+    assert view.rejoins[0].advice == "Run `kubectl kingbus source rejoin db:3306 --rebuild`"
+
+
 def test_long_lists_are_cut_at_any_depth_before_they_are_decoded():
     long = list(range(1000))
     response = {"silent": long, "verdict": {"findings": long}, "saved_errant": [{"id": "a", "nodes": long}]}
     expected = {"silent": [], "verdict": {"findings": []}, "saved_errant": [{"id": "a", "nodes": long[-32:]}]}
-    assert with_short_lists(response) == expected
+    assert within_limits(response) == expected
 
 
 def test_operator_loads_only_the_light_parts_of_the_node():

@@ -54,8 +54,8 @@ def test_each_attempt_is_reported_with_its_outcome():
     ) == [
         *["Normal FormerSourceRejoined: the former source db:3306 is a replica again"] * 2,
         (
-            "Warning RejoinRefused: the former source db:3306 cannot rejoin by itself: it has DDL. Run `kingbus source "
-            "rejoin db:3306 --rebuild`."
+            "Warning RejoinRefused: the former source db:3306 cannot rejoin by itself: it has DDL. Run `kubectl "
+            "kingbus source rejoin db:3306 --rebuild`."
         ),
     ]
 

@@ -9,6 +9,7 @@ import pytest
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.util.problems import Message, Problem, ProblemError
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 STATUS = suggest("status")
@@ -38,8 +39,29 @@ def test_command_stays_typed_inside_another_error():
     )
 
 
-def test_command_in_a_nodes_text_is_spelt_for_the_reader():
-    assert Message("kb-1: ", "see `kingbus status`").render(FOR_PLUGIN) == "kb-1: see `kubectl kingbus status`"
+def test_text_that_looks_like_a_command_stays_text():
+    message = Message("Duplicate entry '`kingbus status`': see ", STATUS)
+    assert message.render(FOR_PLUGIN) == "Duplicate entry '`kingbus status`': see `kubectl kingbus status`"
+
+
+def test_editing_the_text_leaves_the_commands():
+    assert Message("status: ", STATUS).edit_text(str.upper).parts == ("STATUS: ", STATUS)
+
+
+@pytest.mark.parametrize(
+    ("text", "commands"),
+    [
+        ("see `kingbus status`, or `ls`", [STATUS]),
+        ("run `kingbus source rejoin '[::1]:3306'`", [suggest("source rejoin", "[::1]:3306")]),
+        ("run `kingbus replicas forget 'a`b'`", [suggest("replicas forget", "a`b")]),
+        ("run `kingbus status | head`", []),
+        ("run `kingbus 'status`", []),
+        ("run `kingbus  `", []),
+    ],
+)
+def test_stored_text_keeps_its_characters_and_gets_its_commands_back(text, commands):
+    message = Message(read_message(text))
+    assert (message, message.commands) == (text, commands)
 
 
 def test_join_keeps_commands():
@@ -53,3 +75,4 @@ def test_error_reaches_another_process_whatever_its_cause():
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301
     assert copy.problem == error.problem
     assert str(copy) == str(error)
+    assert Message(copy).commands == [STATUS]

@@ -13,7 +13,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import Format, Report, output_option, printable, show, size, utc
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def _describe(listed: ListedBackup) -> dict[str, object]:
 
 
 def _report(listed: Sequence[ListedBackup]) -> Report:
-    def row(item: ListedBackup) -> list[str]:
+    def row(item: ListedBackup) -> list[Text]:
         made = item.backup
         about = ["-"] * 3 if made is None else [made.kind.value, made.server or "-", size(made.stored_bytes)]
         since, until = item.restorable or (None, None)

@@ -17,6 +17,7 @@ from kingbus_node.jobs.recovery.restore.verify_backup import VerificationResult
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 
 _HELP: Final = "docs/tasks/verify-a-backup.md#if-a-verification-fails"
@@ -83,6 +84,5 @@ def print_verification(result: VerificationResult, form: output.Format) -> None:
     }
     output.print_result(fields, form, "\n".join(map(output.printable, lines)))
     if record.outcome.is_failure:
-        raise click.ClickException(
-            output.printable(f"the verification failed: {record.problem.rstrip('.')}. See {_HELP}")
-        )
+        problem = read_message(record.problem.rstrip("."))
+        raise click.ClickException(output.printable(Message("the verification failed: ", problem, f". See {_HELP}")))

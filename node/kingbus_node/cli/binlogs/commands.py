@@ -34,11 +34,12 @@ from kingbus_node.cli.output import (
 )
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
+from kingbus_node.cli.typed import spelling
 from kingbus_node.util import older_nodes
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import interruptible
-from kingbus_node.util.suggestions import Spelling, suggest
+from kingbus_node.util.suggestions import suggest
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -309,7 +310,7 @@ def export(
     known = {file.name: file.size for file in listed if file is not None}
     unknown = [name for name in files if name not in known]
     if unknown:
-        command = Spelling().command(suggest("binlogs list"))
+        command = spelling().command(suggest("binlogs list"))
         raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; {command} shows them")
     wanted = known if every else {name: known[name] for name in files}
     if target == "-":
@@ -319,7 +320,7 @@ def export(
         response = {"folder": target, "files": list(wanted), "bytes": copied}
         print_result(response, form, f"{counted(len(wanted), 'file')}, {size(copied)}, in {target}")
     if client.stale:
-        raise click.ClickException(client.stale)
+        raise click.ClickException(printable(client.stale))
 
 
 def _export_transactions(client: AdminClient, form: Format, gtids: str | None, target: str, overwrite: bool) -> None:

@@ -26,6 +26,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
@@ -184,7 +185,7 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> _Pr
                 if hint := recovery_hint(found):
                     hints[hint] = found.name
             elif isinstance(found, Gap):
-                _tell(f"Gap: {found.reason}")
+                _tell(Message("Gap: ", found.reason))
                 gaps += 1
             else:
                 _tell(f"Note: {found.text}")
@@ -213,6 +214,6 @@ def _summary(request: SearchRequest, result: SearchResult, matches: int, option:
         yield "For TRUNCATE and DROP, add --type ddl."
 
 
-def _tell(message: str) -> None:
+def _tell(message: Text) -> None:
     sys.stdout.flush()  # keeps the order if both go to one file
     click.echo(printable(message), err=True)

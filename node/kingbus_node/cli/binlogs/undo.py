@@ -196,7 +196,8 @@ def _exit_with_failure(result: UndoResult) -> NoReturn:
     from kingbus_node.jobs.recovery.undo.request import ConflictsError
 
     has_conflicts = isinstance(result.failure, ConflictsError)
-    done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
+    rows = "1 row was" if result.rows == 1 else f"{result.rows:,} rows were"
+    done = f". Before that, {rows} undone" if result.rows and not has_conflicts else ""
     click.ClickException(printable(Message(result.failure, done))).show()
     raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
 

@@ -17,6 +17,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, numbered, output_option, show
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ def drain_server(
     if server is None:
         raise click.UsageError("give the server's HOST:PORT, or --print")
     primary = None
-    failure = ""
+    failure: Text = ""
     try:  # this needs neither the node extra nor a login
         primary = job.client.primary()
         if primary.managed:
@@ -105,7 +106,7 @@ def drain_server(
     except NoResponseError as error:
         if undo:  # only the leader knows whether the server may take clients
             raise
-        failure = str(error)
+        failure = Message(error)
     with needs_node_extra():
         from kingbus_node.jobs.changes.drain import DirectDrainRequest, drain_directly
     with job.running(server) as context, interruptible():

@@ -15,6 +15,7 @@ from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.threads import in_thread
 from kingbus_node.util.tls_errors import clear_tls_errors
 
@@ -111,7 +112,7 @@ def receive_hello(connection: socket.socket, deadline: float) -> Hello:
     """Like ``receive``, but raise RefusedError for a refusal."""
     greeting = receive(connection, deadline)
     if isinstance(greeting, Refusal):
-        raise RefusedError(greeting.reason)
+        raise RefusedError(read_message(greeting.reason))
     return greeting
 
 

@@ -20,7 +20,7 @@ class Observer:
         self.dry_run = dry_run
         self._noted: set[Text] = set()
 
-    def step(self, text: str) -> None:
+    def step(self, text: Text) -> None:
         """Announce the next step, in the imperative: "Make db2:3306 read-only"."""
 
     def note(self, text: Text) -> None:

@@ -107,7 +107,7 @@ class DbaSession(Executor):
             )
         check_privileges(self.grants, self.dialect, job, self.login.user, self.address)
         if job & (Job.FILL | Job.REWIND) and read_drained(self.connection):
-            raise OperationError(f"{self.address} {describe_drained(self.address)}", Reason.IN_USE)
+            raise OperationError(Message(f"{self.address} ", describe_drained(self.address)), Reason.IN_USE)
         if job.changes_server:
             self.connection.run(["SET SESSION sql_log_bin = 0"])
         self.job |= job

@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.group import Group, GroupKind
 from kingbus_node.dbserver.facts.management import Management
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
@@ -34,7 +35,7 @@ _SAFE_APPLIER_SETTINGS: Final = {
 """The values with which a replica applies each change as it is, or else stops. The first one is the default."""
 JUDGED_VARIABLES: Final = (*_SAFE_APPLIER_SETTINGS, FLUSH_AT_COMMIT, "sync_binlog")
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
-_INSTALL_SEMI_SYNC: Final = f"{suggest('source install-plugin', 'HOST:PORT', 'semi-sync')} with its address"
+_INSTALL_SEMI_SYNC: Final = Message(suggest("source install-plugin", "HOST:PORT", "semi-sync"), " with its address")
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 _RESTORED: Final = "Kingbus corrects this setting once it is connected"
 
@@ -62,10 +63,10 @@ def refuse_service(admin: Management) -> None:
         )
 
 
-def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
+def semi_sync_risks(semi_sync: SemiSync) -> Iterator[Text]:
     """Yield the reasons why clients of a source may see commits that the cluster lacks."""
     if not semi_sync.is_installed:
-        yield f"has no semi-sync plugin: run {_INSTALL_SEMI_SYNC}"
+        yield Message("has no semi-sync plugin: run ", _INSTALL_SEMI_SYNC)
         return
     if not semi_sync.is_enabled:
         yield f"has semi-sync off. {_RESTORED}"
@@ -88,7 +89,7 @@ def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
         yield f"skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF). {_RESTORED}"
 
 
-def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSync, admin: Grants) -> Iterator[str]:
+def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSync, admin: Grants) -> Iterator[Text]:
     """Yield the reasons why a server cannot be the source. `admin`: the privileges of the admin account."""
     for name in dialect.required_for_failover:
         if variables.get(name) != "ON":
@@ -97,7 +98,7 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
         oldest = ".".join(map(str, dialect.oldest_managed))
         yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"
     elif not semi_sync.is_installed:
-        yield f"lacks semi-sync: run {_INSTALL_SEMI_SYNC}"
+        yield Message("lacks semi-sync: run ", _INSTALL_SEMI_SYNC)
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"

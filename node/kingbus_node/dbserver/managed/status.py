@@ -18,6 +18,7 @@ from kingbus_node.dbserver.managed.database_list import DatabaseList
 from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import Mark
+from kingbus_node.util.problems import Text
 
 MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
 """The options with which MariaDB starts fenced."""
@@ -68,7 +69,7 @@ class PolledServer:
     syncs_binlog: bool  # at each commit
     repeated_gtid: str  # a transaction that it has applied twice, or '': see `repeated_transactions`
     prepared_xa: frozenset[str] | None  # InnoDB's ids of its prepared XA branches; None unless a fenced MySQL replica
-    blockers: tuple[str, ...]  # why it cannot be the source; includes `binlog_filters`
+    blockers: tuple[Text, ...]  # why it cannot be the source; includes `binlog_filters`
     other_readers: tuple[str, ...]  # a message about other readers of its binlog, if there are any
     binlog_filters: tuple[str, ...]
     """A message about its binlog filters. Reading them can hang, so only the routine polls have it."""
@@ -103,7 +104,7 @@ class PolledServer:
         return not any(semi_sync_risks(self.semi_sync))
 
     @property
-    def risks(self) -> tuple[str, ...]:
+    def risks(self) -> tuple[Text, ...]:
         """The reasons why clients may see commits that the cluster lacks. Fencing ends all but `binlog_filters`."""
         return (*semi_sync_risks(self.semi_sync), *self.other_readers, *self.binlog_filters)
 

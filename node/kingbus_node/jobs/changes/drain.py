@@ -15,7 +15,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class DirectDrainRequest:
     undo: bool
     wait: float  # seconds that a leader which has not responded gets for a switchover
     primary: Primary | None  # the cluster's view, if it has given one
-    failure: str  # the error, if the cluster has not responded or the leader has failed to drain the server
+    failure: Text  # the error, if the cluster has not responded or the leader has failed to drain the server
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class DirectDrainResult:
     state: Literal["drained", "stopped", "undone"]
     source: str | None = None  # after a switchover
     closed_seconds: float | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Text] = ()
 
 
 class _Failover(Enum):
@@ -64,7 +64,7 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
     failover = _failover_of(primary)
     is_source = primary is not None and primary.server == server
     why = _why_not_by_leader(request, failover)
-    result = DirectDrainResult(server, "drained", warnings=[f"the cluster could not do this: {why}"])
+    result = DirectDrainResult(server, "drained", warnings=[Message("the cluster could not do this: ", why)])
     try:
         direct = DirectDrain(context.login, request.server)
         if request.undo:
@@ -79,12 +79,12 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
         if not request.undo and failover is _Failover.ON and isinstance(error.__cause__, ConnectionRefusedError):
             return replace(result, state="stopped")
         outcome = "may still be drained" if request.undo else "is not fenced"
-        cause = Message(error, f"\nThe cluster could not do this either: {why}")
+        cause = Message(error, "\nThe cluster could not do this either: ", why)
         raise OperationError(f"{server} {outcome}", cause=cause) from error
     return result
 
 
-def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> str:
+def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> Text:
     if request.failure:
         return request.failure
     if failover is _Failover.OFF:
@@ -100,5 +100,5 @@ def _switch_over(client: AdminClient, primary: Primary, result: DirectDrainResul
     try:
         promoted = client.promote(target)
     except AdminError as error:
-        return replace(result, warnings=[*result.warnings, f"the switchover failed: {error}"])
+        return replace(result, warnings=[*result.warnings, Message("the switchover failed: ", error)])
     return replace(result, source=promoted.to, closed_seconds=promoted.closed_seconds)

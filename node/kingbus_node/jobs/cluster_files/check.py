@@ -33,6 +33,7 @@ from kingbus_node.serve.passthrough.route import reserved_user_message, reserved
 from kingbus_node.serve.sql.privileges import ALL
 from kingbus_node.util import pem
 from kingbus_node.util.certificates import earliest_expiry
+from kingbus_node.util.problems import Message
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.util.tokens import TokenError, TokenFile, read_only_tokens
 
@@ -105,7 +106,8 @@ def _check_host(files: ClusterFiles, host: str, warn: Callable[[str], object]) -
         try:
             findings = check_node_file(Path(copy, CONFIGURATION), lambda text: warn(restore_paths(text)), {})
         except ConfigError as error:
-            raise ConfigError(f"the files for {host}", [*map(restore_paths, error.problems)]) from error
+            problems = [Message(problem).edit_text(restore_paths) for problem in error.problems]
+            raise ConfigError(f"the files for {host}", problems) from error
         settings = layout.flatten(findings.settings).items()
         findings.settings = layout.nest(
             {key: restore_paths(one) if isinstance(one, str) else one for key, one in settings}

@@ -53,6 +53,7 @@ from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
 from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 from kingbus_node.util.waiting import polling, wait_until
 
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
@@ -122,7 +123,7 @@ class Dump:
         """With `by_position`, the snapshot's position in the server's own binlog."""
         self.fingerprints: Fingerprints | None = None
         """Those of the snapshot, once `chunks` has ended."""
-        self.warnings: list[str] = []
+        self.warnings: list[Text] = []
         """The warnings for the user, once `chunks` has ended."""
         self.omissions: list[str] = []
         """Likewise, the sentences about a provider's objects that it lacks. Loading the dump shows them too."""

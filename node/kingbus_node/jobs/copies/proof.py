@@ -22,6 +22,7 @@ from kingbus_node.dbserver.fingerprints.model import (
 )
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.markers import Mark
+from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.loading.refusals import NOT_CREATED
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
@@ -29,6 +30,7 @@ from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 
 _CONNECTIONS: Final = 4  # nobody else uses the server yet
 _ROUTINES: Final = (Kind.PROCEDURE, Kind.FUNCTION, Kind.PACKAGE, Kind.PACKAGE_BODY)
@@ -131,14 +133,14 @@ def conclude(
     raise CopyDiffersError(session.address, report)
 
 
-def leave_unproven(session: DbaSession, report: FillReport, why: str) -> None:
+def leave_unproven(session: DbaSession, report: FillReport, why: Text) -> None:
     """Mark a server whose comparison was not possible, and put that into `report`. Raises ServerError."""
     mark = Mark.NOT_COMPARED
     set_mark(session, mark)
     report.proof = Proof.NOT_COMPARED
     report.remarks = [
-        f"The data was not compared: {why.rstrip('.')}.",
-        f"Until it is, the server is no candidate and no donor. {mark.remedy(session.address)}.",
+        Message("The data was not compared: ", as_clause(why), "."),
+        Message("Until it is, the server is no candidate and no donor. ", mark.remedy(session.address), "."),
     ]
 
 
@@ -162,13 +164,13 @@ def compare_with_donor(
         # After Ctrl-C the report stays as it is, so that the next run compares again.
         if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
             raise
-        leave_unproven(session, report, str(error))
+        leave_unproven(session, report, Message(error))
     else:
         report.tables = verdict.tables
         report.objects = verdict.objects
         if verdict.outcome is Outcome.INCOMPLETE:
             leave_unproven(session, report, str(verdict.uncompared[0]))
         else:
-            report.remarks = list(map(str, verdict.notes))  # they are stored
+            report.remarks = list(verdict.notes)
             conclude(session, report, verdict.differences, accept_differences=accept_differences)
     report.save(session)

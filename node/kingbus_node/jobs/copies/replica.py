@@ -381,7 +381,7 @@ class NewReplica:
             return FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
         report = stored_report(record.backup)  # a comparison would read all of the source
         verify = suggest("replicas verify", self._session.address)
-        report.remarks.append(f"To compare them with the source's, run {verify}.")  # stored, so it is text
+        report.remarks.append(Message("To compare them with the source's, run ", verify, "."))
         return report
 
     def _load_backup(self, plan: LoadBackup) -> None:

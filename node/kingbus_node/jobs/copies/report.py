@@ -16,6 +16,8 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.journal import Attachment
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS
+from kingbus_node.util.problems import Text
+from kingbus_node.util.stored_messages import read_message
 
 MAX_DIFFERENCES: Final = 100
 """The number of differences that a report keeps. The server's mark lists all tables."""
@@ -45,7 +47,7 @@ class FillReport:
     objects: int = 0  # the same for databases, views, stored programs and accounts
     differences: list[str] = field(default_factory=list)
     """A line for each, and then any SQL that the server has refused. Before the comparison, only the refusals."""
-    remarks: list[str] = field(default_factory=list)  # sentences on what was not compared
+    remarks: list[Text] = field(default_factory=list)  # sentences on what was not compared
     kept_accounts: list[str] = field(default_factory=list)
     kept_extensions: list[str] = field(default_factory=list)
 
@@ -55,7 +57,9 @@ class FillReport:
     @classmethod
     def read(cls, session: DbaSession) -> Self:
         """Return the server's report, or one that says "not compared". Raises ServerError and OperationError."""
-        return journal.read_attachment(session, Attachment.REPORT, lambda values: cls(**values)) or cls()
+        report = journal.read_attachment(session, Attachment.REPORT, lambda values: cls(**values)) or cls()
+        report.remarks = [read_message(str(remark)) for remark in report.remarks]  # they are stored as plain text
+        return report
 
     def statement(self) -> str:
         """Return the statement that saves this report."""
@@ -65,7 +69,7 @@ class FillReport:
         """Save this report, even on a read-only server. Raises ServerError."""
         run_while_read_only(session, self.statement())
 
-    def lines(self) -> Iterator[str]:
+    def lines(self) -> Iterator[Text]:
         """Yield the sentences that tell the user of a finished command what was kept and compared."""
         if self.kept_accounts:
             are_local = all(name.endswith(tuple(map(quote, LOCAL_HOSTS))) for name in self.kept_accounts)

@@ -26,6 +26,7 @@ from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.object_names import ObjectNames
 from kingbus_node.dbserver.provider_objects import is_provider_object, table_pattern
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 _SYSTEM: Final = "mysql"
@@ -80,7 +81,7 @@ class DumpScript:
         self._split = split
         self._counting = threading.Lock()
         self.row_counts: dict[tuple[str, str], int] = {}
-        self.warnings: list[str] = []
+        self.warnings: list[Text] = []
         self.omissions: list[str] = []  # sentences about a provider's objects, which the dump also records
         self._definitions = ExactDefinitions(session, connect, self.warnings.append)
         databases = (name for name in list_databases(session) if names.may_have("database", name))
@@ -213,8 +214,12 @@ class DumpScript:
             yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
             if table.definition.is_versioned and not self._session.dialect.can_load_history:
                 self.warnings.append(
-                    f"The dump has the current rows of {table}, but not its history, which needs MariaDB 10.11. Use a "
-                    f"physical tool, as with {suggest('backup create --command')}."
+                    Message(
+                        f"The dump has the current rows of {table}, but not its history, which needs MariaDB 10.11. "
+                        "Use a physical tool, as with ",
+                        suggest("backup create --command"),
+                        ".",
+                    )
                 )
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))

@@ -206,7 +206,9 @@ class _Addition:
         if _is_unlisted(prepared):
             return _stopped(prepared)
         if fill is None:
-            self._observer.step(f"Fill {self._server}, as {suggest('replicas add')} would once it is prepared")
+            self._observer.step(
+                Message(f"Fill {self._server}, as ", suggest("replicas add"), " would once it is prepared")
+            )
         else:
             self._fill(fill, keeps_data=contents is _Contents.PHYSICAL_COPY)
         return self._put_into_effect(prepared, may_need_rejoin=False)
@@ -463,7 +465,7 @@ class _Addition:
     def _await_reads(self, left: Sequence[Text]) -> AddCandidateResult:
         """Wait until the leader routes reads to the server. If it does not in time, add why to the work `left`."""
         self._observer.step(f"Wait until {self._server} takes reads")
-        obstacle = ""
+        obstacle: Text = ""
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             for one in self._client.status().servers:
                 if one.server == str(self._server) and one.reads_only:
@@ -471,7 +473,7 @@ class _Addition:
                         return AddCandidateResult(left, takes_reads=True)
                     obstacle = one.read_obstacle
         problem = Message(
-            f"{self._server} is listed, but {obstacle or 'takes no reads yet'}. See ", suggest("status"), "."
+            f"{self._server} is listed, but ", obstacle or "takes no reads yet", ". See ", suggest("status"), "."
         )
         return AddCandidateResult([*left, problem])
 
@@ -484,9 +486,10 @@ class _Addition:
         if (listed := self._find_listed(primary)) is None:
             return [Message(f"The leader does not list {name} yet. See ", suggest("status"), ".")]
         if not listed.able:
-            return [f"{name} is listed, but {reason}." for reason in listed.reasons]
+            return [Message(f"{name} is listed, but ", reason, ".") for reason in listed.reasons]
         reasons = primary.protected.reasons if expects_protection else ()
-        return [f"{name} can be promoted, but {primary.server} is not protected: {reason}." for reason in reasons]
+        unprotected = f"{name} can be promoted, but {primary.server} is not protected: "
+        return [Message(unprotected, reason, ".") for reason in reasons]
 
 
 def _candidate(prepared: PrepareResult) -> ServerPlan:

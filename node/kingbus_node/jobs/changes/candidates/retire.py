@@ -165,7 +165,7 @@ def _check_role(client: AdminClient, server: Address) -> Candidate | None:
     if source == str(server):
         raise _is_source(server)
     if primary.promotion:
-        raise OperationError(f"a promotion is running ({primary.promotion}). Wait for it", Reason.BUSY)
+        raise OperationError(Message("a promotion is running (", primary.promotion, "). Wait for it"), Reason.BUSY)
     is_source_unreachable = primary.open is None
     promotable = [one.server for one in primary.candidates if one.able]
     if is_source_unreachable and promotable == [str(server)]:

@@ -19,6 +19,7 @@ from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 from kingbus_node.util.wakeup import Wakeup
 
 _FIRST_CLUSTER_ID: Final = 100
@@ -73,9 +74,12 @@ def check_source(connection: ServerConnection, settings: SourceSettings) -> Sour
     return info
 
 
-def failover_blockers(address: Address, settings: SourceSettings) -> list[str]:
+def failover_blockers(address: Address, settings: SourceSettings) -> list[Text]:
     """Return why a cluster could not make this server its source. Raises ServerError."""
     with contextlib.closing(Wakeup()) as wakeup, connect_admin(address, settings, "", wakeup) as server:
         status = server.poll()
         filters = () if status.commits_waiting else server.binlog_filters()
-        return list(filter(None, (*status.blockers, *filters, server.check_replication_user(address, settings))))
+        blockers: list[Text] = [*status.blockers, *filters]
+        if problem := server.check_replication_user(address, settings):
+            blockers.append(problem)
+        return blockers

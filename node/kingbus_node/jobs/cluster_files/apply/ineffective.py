@@ -15,6 +15,7 @@ from kingbus_node.jobs.cluster_files.apply.difference import HostRecord
 from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.source.settings import seed
+from kingbus_node.util.problems import Message
 
 _NEED_A_SWITCH: Final = frozenset(("endpoints", "start"))
 
@@ -65,7 +66,7 @@ def report(files: ClusterFiles, running: Sequence[DirectoryNode], observer: Obse
         observer.note(note)
     if node := _leading(running):
         for sentence in node.ask_status().overruled:
-            observer.note(f"Not in effect: {sentence}.")
+            observer.note(Message("Not in effect: ", sentence, "."))
 
 
 def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:

@@ -13,7 +13,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.apply.machine import UNDO
 from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode, first_status
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
@@ -85,7 +85,7 @@ class RollingRestart:
         is_unknown = self._status is None and len(self._nodes) > 1  # no node responds, so this one may be needed
         if (is_needed or is_unknown) and (obstacle := self._wait(lambda: self._quorum_obstacle(node.name), _TIMEOUT)):
             raise OperationError(
-                f"{node.label} must restart {reason}, but {obstacle}",
+                Message(f"{node.label} must restart {reason}, but ", obstacle),
                 advice=Message(
                     _AGAIN, ". If the cluster cannot recover without the change, run `systemctl restart kingbus` there"
                 ),
@@ -101,15 +101,15 @@ class RollingRestart:
         node.delivery.machine.restart()
         node.delivery.note_started()
         if obstacle := self._wait(lambda: self._return_obstacle(node, is_member=node.name in known), _TIMEOUT):
-            raise OperationError(f"{node.label} has restarted, but {obstacle}", advice=UNDO)
+            raise OperationError(Message(f"{node.label} has restarted, but ", obstacle), advice=UNDO)
 
     def _observe(self) -> None:
         """Read the cluster's status again, from a node that knows a leader if there is one."""
         self._status = first_status(node.client() for node in self._nodes if node.urls and node.name not in self._down)
 
-    def _wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
+    def _wait(self, find_obstacle: Callable[[], Text], seconds: float) -> Text:
         """Wait until there is no obstacle, and return the last one."""
-        obstacle = ""
+        obstacle: Text = ""
         self._committed = None
         for _ in polling(seconds, _INTERVAL, self._observer.check_interrupt):
             self._observe()
@@ -138,12 +138,12 @@ class RollingRestart:
             return ""
         return ", ".join(lagging.values()) or "the other voters are no majority"
 
-    def _return_obstacle(self, node: DirectoryNode, *, is_member: bool) -> str:
+    def _return_obstacle(self, node: DirectoryNode, *, is_member: bool) -> Text:
         """Return why a restarted node is not back yet, or ''. It must respond, and a member must have caught up."""
         try:
             node.status = node.ask_status()
         except AdminError as error:
-            return str(error)
+            return Message(error)
         if not is_member:  # it is no voter and is not joining, so the quorum does not wait for it
             return ""
         return leader_obstacle(self._status) or self._lagging().get(node.name, "")

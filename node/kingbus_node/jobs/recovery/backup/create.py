@@ -55,7 +55,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.units import format_duration
 
@@ -102,7 +102,7 @@ class BackupResult:
     """Holds the manifest of a stored backup, and the warnings for the user."""
 
     backup: Backup
-    warnings: Sequence[str]
+    warnings: Sequence[Text]
 
 
 class _Checked(NamedTuple):
@@ -112,7 +112,7 @@ class _Checked(NamedTuple):
     dialect: Dialect
     identity: ServerIdentity
     filters: str  # see `_binlog_filters`
-    warnings: list[str]
+    warnings: list[Text]
     is_encrypted: bool  # a clone of it has encryption keys
 
 
@@ -266,7 +266,7 @@ def _check_server(
         # There is no `client` if the user has named the server with --from, and has named no node.
         known = _with_current_marks(end, client) if client is not None and is_replica else end
         check_gtids(address, identity, gtids, known, is_replica=is_replica, is_writable=is_writable)
-    warnings = []
+    warnings: list[Text] = []
     # UNPROVEN means that nothing could be compared with the archive, as on a replica that was just filled.
     if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
         warnings.append(describe_unproven(address))

@@ -121,7 +121,7 @@ def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence
     archives = [part.name for part in catalog.parts]
     if listed.backup is None:
         # Its manifest cannot be read.
-        raise OperationError(f"cannot tell which of them {who} needs: {listed.problem}")
+        raise OperationError(f"cannot tell which of them {who} needs", cause=listed.problem)
     least = replace(listed.backup, gtids_after=listed.backup.gtids_before)  # with the fewest GTIDs it may have
     rolled = roll_forward(least, ranges, archives)
     if rolled.state is BackupState.AHEAD:  # the archive has yet to reach it, so it needs only the newest file

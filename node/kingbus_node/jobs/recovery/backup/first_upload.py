@@ -53,7 +53,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
             if status is not None and status.parcels:  # the number of objects that it has uploaded
                 raise _uploaded_elsewhere(context, status) from error
         if status is not None and status.trouble:
-            raise OperationError(f"the cluster cannot upload its first binlog: {status.trouble}", Reason.BACKUP)
+            raise OperationError(Message("the cluster cannot upload its first binlog: ", status.trouble), Reason.BACKUP)
         context.observer.note_once(f"There are no binlogs in {url} yet. Waiting for the first upload …")
     raise OperationError(
         f"no binlog was uploaded to {url} within {_WAIT:g} s", Reason.BACKUP, advice=Message("See ", suggest("status"))

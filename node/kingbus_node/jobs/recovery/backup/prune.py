@@ -12,6 +12,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.archive.verification_records import outdated_records
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.recovery.backup.expiry import Expiry, expire_binlogs
 from kingbus_node.jobs.recovery.backup.last_backups import find_objection, list_with_parts
 from kingbus_node.util.problems import Message, Text
@@ -77,12 +78,13 @@ def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) ->
     beyond_keep = [item.id for item in kept if item.state is BackupState.USABLE][:-keep]
     advice: dict[str, Text] = {}
     for item in kept:
+        text: Text
         if item.id in beyond_keep and item.backup is not None:
             kind = item.backup.kind
             text = f"It is the newest usable {kind} backup, so it stays until you take another {kind} backup."
         elif item.state not in (BackupState.USABLE, BackupState.AHEAD):
-            text = f"It is not usable: {item.problem.rstrip('.') or item.state}."
-        else:
+            text = Message("It is not usable: ", as_clause(item.problem) or item.state, ".")
+        else:  # one of the newest `keep`, or one so new that the archive has yet to reach it (AHEAD)
             continue
         # Suggest the deletion only if it would be accepted without --force.
         if find_objection(catalog, item, kept) is None:

@@ -16,11 +16,12 @@ from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
 from kingbus_node.archive.verify import ColdRun, Verification, format_time
 from kingbus_node.store.state import LogState
+from kingbus_node.util.problems import Message, Text
 
 
 def verify_archive(
     catalog: ArchiveCatalog, check: Verification, since: float | None, until: float | None
-) -> Iterator[str]:
+) -> Iterator[Text]:
     """Yield the report on the whole archive, or on the range between two Unix times. Raises BucketError."""
     if since is None and until is None:
         # The user has given no time range.
@@ -75,7 +76,7 @@ def _skip_cold(catalog: ArchiveCatalog, check: Verification, backup_id: str, nam
 
 def _verify_backups(
     catalog: ArchiveCatalog, check: Verification, listed: Iterable[ListedBackup], *, is_whole: bool
-) -> Iterator[str]:
+) -> Iterator[Text]:
     """Yield a line for each backup, and add to the counts of `check`, which has run. A backup that has only outlived
     its binlogs is no problem. Raises BucketError.
     """
@@ -109,13 +110,13 @@ def _verify_backups(
             yield _describe_intact(item, is_whole=is_whole)
 
 
-def _describe_intact(item: ListedBackup, *, is_whole: bool) -> str:
+def _describe_intact(item: ListedBackup, *, is_whole: bool) -> Text:
     """Return the line for a backup without damage. `is_whole` says that all of the archive's binlogs were read."""
     if item.state is BackupState.UNLOADABLE:
-        return f"Backup {item.id} is intact, but failed its last verification: {item.problem}"
+        return Message(f"Backup {item.id} is intact, but failed its last verification: ", item.problem)
     if item.restorable is not None:
         since, until = (format_time(round(1000 * at)) for at in item.restorable)
         return f"Backup {item.id} restores any time from {since} to {until}"
     if not is_whole and item.state is not BackupState.OTHER_ARCHIVE:
         return f"Backup {item.id} is intact, but the binlogs of this range alone do not roll it forward"
-    return f"Backup {item.id} cannot be rolled forward: {item.problem}"
+    return Message(f"Backup {item.id} cannot be rolled forward: ", item.problem)

@@ -107,7 +107,7 @@ class RestoreInto:
         listen: Address | None,
         directory: Path,
         at_target: Callable[[], None] | None = None,
-    ) -> list[str]:
+    ) -> list[Text]:
         """Take the server to the target, and return notes for the user. `at_target` is called once it is there, while
         it still has the settings of the replay.
         """
@@ -123,7 +123,7 @@ class RestoreInto:
                 notes = list(server_notes(self._restore, self._session, plan))
             case unknown:
                 assert_never(unknown)
-        return [str(note) for note in notes]
+        return notes
 
     def _run_dump_plan(self, plan: LoadDumpPlan, serving: _Serving, at_target: Callable[[], None] | None) -> list[Text]:
         """Replace the server's data with a dump, and replay the binlogs."""

@@ -66,7 +66,7 @@ class VerificationResult:
 
     record: VerificationRecord
     report: FillReport  # of the last comparison
-    notes: list[str] = field(default_factory=list)
+    notes: list[Text] = field(default_factory=list)
     not_recorded: Text = ""  # why the archive does not have the `record`
 
 
@@ -93,7 +93,7 @@ def verify_backup(
         ):
             for item in listed:
                 if request.backup is None and item.id > chain.last.id and item.problem:
-                    observer.note(f"Warning: the newer backup {item.id} is left out: {item.problem}.")
+                    observer.note(Message(f"Warning: the newer backup {item.id} is left out: ", item.problem, "."))
             verifier = _Verifier(chain, session, context.cluster.managed_servers(), logins[-1], request.connections)
             show_plan(chain, verifier.plan)
             return None if context.dry_run else verifier.run(config.serve, request.listen, directory)
@@ -133,7 +133,7 @@ class _Verifier:
         """Verify the chain, and record the result in the archive, if the account may write there. A failure of the
         backups or the binlogs is a result. An interruption or a lost server is raised, and is not recorded.
         """
-        notes = list[str]()
+        notes: list[Text] = []
         problem = ""
         try:
             notes = self._into.run(self.plan, serve, listen, directory, self._compare_at_target)

@@ -40,7 +40,7 @@ from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
-from kingbus_node.util.problems import Text
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.rewind.automatic")
@@ -84,7 +84,7 @@ class _LogObserver(Observer):
         super().__init__()
         self._server = task.server
 
-    def step(self, text: str) -> None:
+    def step(self, text: Text) -> None:
         self.note(text)
 
     def note(self, text: Text) -> None:
@@ -156,7 +156,7 @@ class RewindChild:
             try:
                 RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
             except FencePassed as error:  # each further attempt would leave more sessions with a waiting commit
-                advice = f"Then run {suggest('source rejoin', task.server, '--rewind')}"
+                advice = Message("Then run ", suggest("source rejoin", task.server, "--rewind"))
                 return RejoinDecision(RejoinState.REFUSED, str(error), advice)
             except CannotUndoError as error:
                 session.value("SELECT 1")  # a server that is going down refuses all kinds of things
@@ -204,7 +204,8 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
     if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).is_rebuilt:
         command = Command.REBUILD  # after its copy, a rebuild keeps the same record as a rewind
     if command is not None and command is not Command.REWIND:
-        return RejoinDecision(RejoinState.REFUSED, f"{command.suggestion} has not finished on it", "Run that again")
+        reason = Message(command.suggestion, " has not finished on it")
+        return RejoinDecision(RejoinState.REFUSED, reason, "Run that again")
     if Mark.DIFFERS in server.status.marks:  # the refusal of a command, or one that a leader had no time to record
         return _refused(
             server, CannotUndoError("a comparison has found that it differs from the source", Obstacle.DIFFERS)

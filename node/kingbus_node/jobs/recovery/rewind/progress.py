@@ -11,6 +11,8 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.jobs.copies.journal import Command, CommandRecord
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.typed_json import encode
 
 
@@ -40,9 +42,12 @@ class RejoinResult:
         return fields
 
     @property
-    def where_saved(self) -> str:
+    def where_saved(self) -> Text:
         """The sentence that says where the errant transactions are, or '' if none were saved."""
-        return "" if self.saved_to is None else f"Its errant transactions are in {self.saved_to}."
+        if self.saved_to is None:
+            return ""
+        # If the leader has begun the rewind, the server's journal has the command that fetches the file, as text.
+        return Message("Its errant transactions are in ", read_message(self.saved_to), ".")
 
 
 @dataclass(slots=True, kw_only=True)

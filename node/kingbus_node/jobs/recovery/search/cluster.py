@@ -15,6 +15,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
+from kingbus_node.util.problems import Message, Text
 
 _MAX_FAILURES: Final = 3  # of consecutive files; more suggest that the node or its object store is down
 
@@ -29,7 +30,7 @@ class ServedBinlogs:
     def __init__(self, client: AdminClient) -> None:
         self._client = client
         self.starts_at_oldest = False
-        self._error = ""  # why the download of the current file has failed
+        self._error: Text = ""  # why the download of the current file has failed
 
     def read(self, since: int | None) -> Iterator[Run | Gap]:
         """Yield the binlogs from `since` (Unix microseconds), or a little earlier, to the last committed event."""
@@ -70,10 +71,10 @@ class ServedBinlogs:
             failures = failures + 1 if self._error else 0
             if failures == _MAX_FAILURES:
                 raise OperationError(
-                    f"cannot read {file.name} or the files before it, so the search stopped there: {self._error}"
+                    f"cannot read {file.name} or the files before it, so the search stopped there", cause=self._error
                 )
             if self._error:
-                yield Gap(f"cannot read all of {file.name}: {self._error}", is_temporary=True)
+                yield Gap(Message(f"cannot read all of {file.name}: ", self._error), is_temporary=True)
 
     def _find(self, second: int) -> BinlogPosition | None:
         """Return the first transaction from `second` on; None if that is before or after all binlogs."""
@@ -95,7 +96,7 @@ class ServedBinlogs:
         except AccessDeniedError:  # the next file would be denied too, so this is no gap
             raise
         except AdminError as error:
-            self._error = str(error)
+            self._error = Message(error)
             raise IncompleteError from error
 
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from kingbus_node.binlog.commit_time import CommitTime
 from kingbus_node.binlog.stream import EventBlock
 from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TableName, TablePattern
+from kingbus_node.util.problems import Text
 
 
 class Run(NamedTuple):
@@ -23,7 +24,7 @@ class Run(NamedTuple):
 class Gap(NamedTuple):
     """A place in the binlogs at which transactions are missing, or cannot be read."""
 
-    reason: str
+    reason: Text
     is_placed: bool = True  # it ends before the next transaction; otherwise it may be anywhere in the next run
     is_temporary: bool = False  # another attempt may read it
 

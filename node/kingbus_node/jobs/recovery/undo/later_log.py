@@ -18,7 +18,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap
 from kingbus_node.jobs.recovery.search.scanner import Scanner
@@ -27,6 +27,7 @@ from kingbus_node.jobs.recovery.undo.dropped_tables import DroppedTableHistory
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, TransactionPart, part_digest
 from kingbus_node.jobs.recovery.undo.records import ProgressRecord
+from kingbus_node.util.problems import Message
 
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
 _DROPS_KEY: Final = re.compile(rb"DROP\s+(FOREIGN|CONSTRAINT)\b", re.IGNORECASE)
@@ -96,7 +97,8 @@ class LaterLog:
                 if isinstance(found, Gap):
                     # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                     if found.is_temporary:
-                        raise OperationError(f"{found.reason}. Nothing was changed", advice="Run the command again")
+                        problem = Message(found.reason, ". Nothing was changed")
+                        raise OperationError(problem, advice="Run the command again")
                     self._gap = self._gap or found
                 session.tick()
                 if self._scanner.scanned > _QUIET_BYTES:
@@ -124,8 +126,9 @@ class LaterLog:
     def check(self) -> None:
         """Raise CannotUndoError if the log shows that the changes that are left cannot be undone."""
         if self._gap is not None:
-            reason = f"is followed by a gap in the binlogs, which may hide DDL or an earlier undo: {self._gap.reason}"
-            raise self._originals[0].transaction.cannot_undo(Obstacle.NOT_IN_BINLOG, reason)
+            first = self._originals[0].name
+            problem = f"{first} is followed by a gap in the binlogs, which may hide DDL or an earlier undo"
+            raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG, cause=self._gap.reason)
         for original, state in self._xa_states.items():
             if state is _XaState.PREPARED:
                 reason = "is an XA transaction that is only prepared"

@@ -223,7 +223,8 @@ class _ArchivedFile:
         """Yield the start position, the end position and the content of each event, until the file ends."""
         for run in runs:
             if isinstance(run, Gap):
-                raise CannotUndoError(f"the archive has a gap in {self._name}: {run.reason}", Obstacle.NOT_IN_BINLOG)
+                problem = f"the archive has a gap in {self._name}"
+                raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG, cause=run.reason)
             if run.file != self._name:
                 return
             end = run.position

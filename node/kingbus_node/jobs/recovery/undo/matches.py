@@ -137,8 +137,10 @@ class Matches:
             if isinstance(found, Gap):
                 # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                 if found.is_temporary:
-                    raise OperationError(f"{found.reason}. Nothing was changed. Run the command again")
-                raise CannotUndoError(f"the binlogs have a gap in that range: {found.reason}", Obstacle.NOT_IN_BINLOG)
+                    raise OperationError(Message(found.reason, ". Nothing was changed. Run the command again"))
+                raise CannotUndoError(
+                    "the binlogs have a gap in that range", Obstacle.NOT_IN_BINLOG, cause=found.reason
+                )
             if isinstance(found, Match):
                 self._add(found, has_ended=has_ended)
                 if self._last and _digest(found.name) == self._last:

@@ -44,7 +44,7 @@ from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, Seri
 from kingbus_node.jobs.recovery.undo.spare.sessions import ComparisonSessions, end_comparison
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
-from kingbus_node.util.problems import Message, ProblemError
+from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.startup import free_large_buffers
 from kingbus_node.util.suggestions import shell_words
 
@@ -107,7 +107,7 @@ class SpareRestore(ABC):
     def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
         """Replay the transactions and compare their tables, on a server that is just before the first of them."""
 
-    def run(self) -> list[str]:
+    def run(self) -> list[Text]:
         """Find and log the differences, and return the restore's notes. Also raises NothingToCompareError."""
         spare = self._spare
         context = self._context

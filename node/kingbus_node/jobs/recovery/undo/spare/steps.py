@@ -50,6 +50,7 @@ from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, even
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.threads import in_thread
 
 MAX_COMPARED: Final = 100
@@ -139,7 +140,7 @@ class _SpareWork:
             file=restore.file,
             differences=restore.differences,
             lost=restore.lost,
-            notes=notes,
+            notes=[str(note) for note in notes],
             series=restore.series,
         )
         run_while_read_only(self.spare, *record.statements())
@@ -291,7 +292,7 @@ def _read_record(
         advice = "Run the command again"
         raise OperationError(f"cannot read the binlog of {spare.address}", cause=error, advice=advice) from error
     for note in record.notes:
-        spare.observer.note(f"From the restore: {note}")
+        spare.observer.note(Message("From the restore: ", read_message(note)))
 
 
 def _trace_series(
@@ -381,7 +382,7 @@ class _WithoutDryRun(Observer):
         super().__init__()
         self._observer = observer
 
-    def step(self, text: str) -> None:
+    def step(self, text: Text) -> None:
         self._observer.step(text)
 
     def note(self, text: Text) -> None:
