@@ -1,4 +1,8 @@
-"""Drains a server with the DBA's login, for when the leader cannot do it."""
+"""Drains a server with the DBA's login, for when the leader cannot do it.
+
+To drain a server is to mark and fence it before it stops, after a switchover if it is the source. The CLI calls this
+module if failover is off, if the leader is of a release that knows no drains, or if a request to it fails.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class DirectDrainRequest:
     undo: bool
     wait: float  # seconds that a leader which has not responded gets for a switchover
     primary: Primary | None  # the cluster's view, if it has given one
-    failure: Text  # the error, if the cluster has not responded or the leader has failed to drain the server
+    failure: Text  # the error if the cluster has not responded, or the leader has failed to drain the server; else ''
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +56,8 @@ def _failover_of(primary: Primary | None) -> _Failover:
         return _Failover.UNKNOWN
     if primary.managed:
         return _Failover.ON
-    if primary.managed is False or primary.protected.state == "off":  # with an earlier release, `managed` is None
+    # A leader of an earlier release leaves `managed` None. Its protection is "off" if failover is not configured.
+    if primary.managed is False or primary.protected.state == "off":
         return _Failover.OFF
     return _Failover.ON_WITHOUT_DRAINS
 
@@ -68,14 +73,16 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
     try:
         direct = DirectDrain(context.login, request.server)
         if request.undo:
-            direct.undo(unfence=failover is _Failover.OFF or is_source)  # any leader unfences a replica
+            # With failover, the fence of a replica is left to the leader, which lifts it in every release.
+            direct.undo(unfence=failover is _Failover.OFF or is_source)
             return replace(result, state="undone")
         if primary is not None and is_source and failover is _Failover.ON_WITHOUT_DRAINS:
             result = _switch_over(context.client, primary, result)
         # After a failed request, a leader may still notice the drain and switch over. Otherwise none will.
         direct.drain(request.wait if request.failure else 0)
     except (ServerError, OperationError) as error:
-        # The leader cannot reach it either, so this is not a wrong address or this machine's firewall.
+        # A refused connection counts as a server that has already stopped, but only if the leader has failed to drain
+        # it too. Otherwise the cause could be a wrong address or this machine's firewall.
         if not request.undo and failover is _Failover.ON and isinstance(error.__cause__, ConnectionRefusedError):
             return replace(result, state="stopped")
         outcome = "may still be drained" if request.undo else "is not fenced"
@@ -85,6 +92,7 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
 
 
 def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> Text:
+    """Return why the leader has not drained the server. Without a failure, the CLI has not asked it to."""
     if request.failure:
         return request.failure
     if failover is _Failover.OFF:

@@ -29,6 +29,7 @@ def _why_unusable(password: bytes, text: str) -> str:
     """Return what is wrong with a password, which reads as `text`, or ''."""
     if len(password) > _MAX_BYTES:
         return f"is longer than {_MAX_BYTES} bytes"
+    # The password is empty, or has a line break, spaces or quotes that were probably not meant as part of it.
     if hint := text_files.password_hint(password):
         return hint
     if not text.isprintable():

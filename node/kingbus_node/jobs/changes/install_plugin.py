@@ -33,7 +33,8 @@ def install_server_plugin(context: JobContext, request: InstallPluginRequest) ->
         restore_settings(session)
         if request.plugin == "clone":
             return _install_clone(session, accepts_risk=request.accepts_risk)
-        if session.dialect.is_mariadb or semi_sync_plugin(session):  # MariaDB has it built in
+        # MariaDB has semi-sync built in, and MySQL may have loaded the plugin already.
+        if session.dialect.is_mariadb or semi_sync_plugin(session):
             return False
         _refuse_held_events(session)
         install_semi_sync(session, accepts_risk=request.accepts_risk)
@@ -41,6 +42,7 @@ def install_server_plugin(context: JobContext, request: InstallPluginRequest) ->
 
 
 def _install_clone(session: DbaSession, *, accepts_risk: bool) -> bool:
+    """Install the clone plugin, and return whether the server lacked it."""
     if not session.dialect.can_clone:
         raise OperationError(f"{session.address} cannot be cloned: that needs MySQL 8.0.24 or newer", Reason.SETTINGS)
     if CLONE.name in loaded_plugins(session):

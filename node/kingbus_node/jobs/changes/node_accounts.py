@@ -36,7 +36,7 @@ def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
         return
     try:
         accounts = [*_node_accounts(settings)]
-    except Refused as error:
+    except Refused as error:  # this machine cannot read a file with the name or the password of an account
         session.observer.note(
             Message(
                 f"The nodes' accounts on {session.address} keep their passwords from the backup, because the current "
@@ -65,12 +65,13 @@ def _node_accounts(settings: SourceSettings) -> Iterator[NodeAccount]:
     if settings.failover.mode != "off":
         managing = admin_settings(settings)
         admin = read_user(managing)
+        # Without `admin_user_file`, this is the reader again, and that one account both reads and manages.
         files[admin] = managing.password_file
     for user, file in files.items():
         yield NodeAccount(
             user,
             read_password(file),
-            file or Path(),
+            file or Path(),  # settings without a password file mean an empty password
             is_new=False,
             reads=user == reader,
             manages=user == admin,

@@ -44,6 +44,8 @@ from kingbus_node.util.suggestions import suggest
 class SetupRequest:
     """The arguments of ``kingbus setup``. `port` is the one on which the nodes serve replicas.
 
+    `hosts` is empty, or names only existing hosts, to renew the scripts of a directory that already has hosts.
+
     `ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
     returns the result of `probe_source`.
     """
@@ -91,7 +93,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     is_adding = not set(hosts) <= set(known)
     _check_host_list(request, known, is_adding=is_adding)
     notes = []
-    local = []
+    local = []  # those of the new hosts that are this machine
     # The directory already has hosts, so its source has been checked. This run adds hosts, or renews the scripts.
     if known:
         files = ClusterFiles(directory)
@@ -113,6 +115,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         scripts = Scripts(files, known, hosts, shared)
         scripts.write()
         notes += files.notes
+        # There is a note if HAProxy's file has changed, or had to leave out an address.
         if haproxy_note := haproxy.write_configuration(files):
             notes.append(haproxy_note)
     return SetupResult(
@@ -199,7 +202,8 @@ def _take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
     with check.log_in(config.source.endpoints[0], config.source.for_listed_servers()) as connection:
         info = check.check_source(connection, config.source)
     prepared = ClusterFiles(directory)
-    written = {name: (directory / name).read_bytes() for name in prepared.named("")}  # it may hold other things
+    # Only the files that the configuration names go to the hosts. The directory may hold others.
+    written = {name: (directory / name).read_bytes() for name in prepared.named("")}
     return _describe(info), for_hosts(port, shared_sections(document), written)
 
 

@@ -160,6 +160,7 @@ class _Addition:
         if contents is _Contents.PHYSICAL_COPY:
             self._fill(self._options_without_copy(), keeps_data=True)
         elif contents is _Contents.HALF_FILLED:
+            # The early check may leave the choice open. Nothing is prepared before this fill, so choose at once.
             fill = self._check_copy_early() or self._choose_copy()
             self._fill(fill, keeps_data=False)
         elif (stopped := self._prepare_and_fill(is_replaced=contents is _Contents.UNWANTED)) is not None:
@@ -181,6 +182,7 @@ class _Addition:
                 replacement.confirm(self._context, self._request.fill)
             prepared = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
             self._files.reread()
+            # Failover lacks GTIDs or the semi-sync plugin, or the DBA must first change something on this server.
             if prepared.awaits or _candidate(prepared).has_work:
                 return _stopped(prepared)
             if fill is None:
@@ -205,7 +207,7 @@ class _Addition:
         prepared = self._prepare(lists_candidates=True, replaces_data=self._request.replaces_data)
         if _is_unlisted(prepared):
             return _stopped(prepared)
-        if fill is None:
+        if fill is None:  # the server still has its unwanted data, or the copy can be chosen only once it is prepared
             self._observer.step(
                 Message(f"Fill {self._server}, as ", suggest("replicas add"), " would once it is prepared")
             )
@@ -215,7 +217,8 @@ class _Addition:
 
     def _put_into_effect(self, prepared: PrepareResult, *, may_need_rejoin: bool) -> AddCandidateResult:
         """Give the nodes the files that list the server, and wait until the leader accepts it."""
-        # It names the nodes that the user must restart, and on every run those whose release cannot tell.
+        # The result is true if the user must restart some node, which `apply` has named. A node of an old release
+        # cannot tell whether it has the current settings, so it may be named on every run.
         awaits_user = self._deployment.apply()
         # Go on if the leader already lists the server, even if some node has yet to be restarted.
         if self._find_listed(self._await_leader()) is None and awaits_user:
@@ -225,6 +228,7 @@ class _Addition:
         if rejoin is not None and rejoin.refusal is not None:
             return AddCandidateResult([], rejoin=rejoin)
         left = list(prepared.work_left())
+        # Waiting is pointless in a dry run, or while the DBA still has to change something on the server.
         if self._context.dry_run or _candidate(prepared).has_work:
             result = AddCandidateResult(left)
         elif self._server in self._files.config.source.failover.read_replicas:
@@ -264,7 +268,8 @@ class _Addition:
         if cluster.state.metadata.awaits_source:
             summary = Message("the cluster has no source yet. ", self._client.archive().choices)
             raise OperationError(summary, Reason.BUSY)
-        if self._server == cluster.source:  # `prepare` knows it under any other name
+        # This compares only addresses. ``source prepare`` later refuses the source under any other name.
+        if self._server == cluster.source:
             advice = Message(
                 "Name a replica or an empty server as the candidate. If the source has lost its data, run ",
                 suggest("source promote"),
@@ -273,12 +278,15 @@ class _Addition:
             raise OperationError(f"{self._server} is the source", Reason.IN_USE, advice=advice)
         with self._session(Job.INSPECT, self._observer) as session:
             command = unfinished_command(session)
-            if command is Command.ADD:  # this job continues that fill
+            # An earlier run, or ``replicas add``, was interrupted, and this job continues it. `is_being_attached`: that
+            # run found data on the server, and was keeping it instead of loading a copy.
+            if command is Command.ADD:
                 return _Contents.PHYSICAL_COPY if is_being_attached(session) else _Contents.HALF_FILLED
-            if command is not None:
+            if command is not None:  # an interrupted restore, rewind or rebuild
                 raise unfinished_error(command, self._server, advice="Run that command again")
             channels = read_channels(session)
             if not channels and is_empty(session):
+                # Refuse a source or a member of a group. A fence is allowed, because a prepared candidate may have one.
                 refuse_if_in_use(session, session.variables(), (), Use.FENCED)
                 return _Contents.EMPTY
             return self._inspect_data(session, cluster, channels)
@@ -288,14 +296,15 @@ class _Addition:
         replaces_data = self._request.replaces_data
         if self._request.fill.gtid_position is not None and not replicates_from(session, cluster):
             return _Contents.PHYSICAL_COPY  # the user has given the position of a restored backup
-        if not channels and replaces_data:
+        if not channels and replaces_data:  # ``--replace`` never deletes a replica's data
             return _Contents.UNWANTED
         # A server that has replicated through a table filter may lack data, so it must not become the source.
         if filtered := cluster.find_filtered(session):
             raise OperationError(Message(f"{self._server} ", filtered.describe("Empty it first")), Reason.FILTERED)
         if channels:
             self._refuse_unpromotable(channels)
-        if session.dialect.flavor is cluster.flavor:  # `prepare` refuses the other
+        # The GTIDs of MySQL and MariaDB cannot be compared. ``source prepare`` later refuses the other flavor.
+        if session.dialect.flavor is cluster.flavor:
             self._refuse_unjoinable(session, cluster, channels)
             if not replaces_data and self._is_physical_copy(session, cluster, channels):
                 return _Contents.PHYSICAL_COPY
@@ -320,6 +329,7 @@ class _Addition:
     def _refuse_unjoinable(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> None:
         """Refuse now what `_rejoin` would refuse after the server and the settings were changed."""
         if not channels and not has_cluster_history(session, cluster):
+            # Only MariaDB lets the user set the position from which a restored backup replicates.
             hint = ", or after mariadb-backup, give --gtid-position" if session.dialect.has_separate_position else ""
             raise OperationError(
                 f"{self._server} has data, in {', '.join(list_databases(session)[:3])}, but none of this cluster's "
@@ -348,7 +358,8 @@ class _Addition:
 
     def _refuse_unpromotable(self, channels: Sequence[ChannelStatus]) -> None:
         """Refuse a replica with a delay, filters or several sources, which only its administrator may remove."""
-        settings = [replace(one, applier_error=ThreadError()) for one in channels]  # a rewind can repair that
+        # An error of the applier is ignored here, because a rewind can repair it.
+        settings = [replace(one, applier_error=ThreadError()) for one in channels]
         if problem := upstream_of(settings, {}, has_list=False).lasting_problem:
             raise OperationError(
                 f"{self._server} {problem}, so it could not be promoted. Nothing was changed. Name another server",
@@ -386,12 +397,14 @@ class _Addition:
         None if that can be decided only once it is prepared.
         """
         self._find_account()
-        if read_cluster(self._client).by_position:  # a backup from before GTIDs are on is of no use afterwards
+        # The source has no GTIDs yet. `_prepare` turns them on, and a backup from before that is then of no use.
+        if read_cluster(self._client).by_position:
             return None
         try:
             return self._choose_copy()
         except OperationError as error:
-            if error.reason is not Reason.IN_USE:  # such as the source's server_id, which `prepare` changes
+            # `_prepare` may remove a cause of IN_USE, such as the server having the source's server_id.
+            if error.reason is not Reason.IN_USE:
                 raise
             return None
 
@@ -434,6 +447,7 @@ class _Addition:
         options = self._request
         cluster = read_cluster(self._client)
         with self._session(Job.INSPECT, self._observer) as session:
+            # A replica that reads the cluster by file and position must still be switched to GTIDs.
             is_replica = replicates_from(session, cluster) and all(one.by_gtid for one in read_channels(session))
             if is_replica or cluster.errant_gtids(session, read_position(session)):
                 return None
@@ -448,7 +462,7 @@ class _Addition:
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             with contextlib.suppress(NoResponseError):
                 return self._client.primary()
-        return self._client.primary()
+        return self._client.primary()  # the time is up, so this attempt may raise
 
     def _await_ready(self, left: Sequence[Text]) -> AddCandidateResult:
         """Wait until the leader could promote the server. While work is `left`, the source need not be protected."""
@@ -468,6 +482,7 @@ class _Addition:
         obstacle: Text = ""
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             for one in self._client.status().servers:
+                # `reads_only` is true once the leader has the settings that list the server as a read replica.
                 if one.server == str(self._server) and one.reads_only:
                     if one.takes_reads:
                         return AddCandidateResult(left, takes_reads=True)

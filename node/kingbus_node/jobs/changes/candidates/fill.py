@@ -94,7 +94,7 @@ def _refuse_data(session: DbaSession) -> None:
     # An interrupted fill is continued, unless it was attaching data that the server already had.
     if command is Command.ADD and not is_being_attached(session):
         return
-    if command is not None:
+    if command is not None:  # that attachment, or an interrupted restore, rewind or rebuild
         raise unfinished_error(command, name, advice="Run it again")
     if not is_empty(session):
         raise OperationError(
@@ -102,4 +102,5 @@ def _refuse_data(session: DbaSession) -> None:
             Reason.NOT_EMPTY,
             advice=Message("To replace that data, run ", replace_command(name)),
         )
+    # Refuse a source, a replica or a member of a group. A fence is allowed, because a candidate may start with one.
     refuse_if_in_use(session, session.variables(), (), Use.FENCED)

@@ -29,9 +29,11 @@ def has_cluster_history(session: DbaSession, cluster: ClusterView) -> bool:
     Raises ServerError.
     """
     gtids = read_gtids(session)
+    # A MariaDB server is known by its server_id, which it keeps when it loses its disk. So if it has no GTIDs although
+    # the cluster has some, it has none of the cluster's data, even if it was once the source.
     if cluster.executed and not (gtids.executed or gtids.applied or session.dialect.has_server_uuid):
-        return False  # a MariaDB keeps its identity when it loses its disk
-    # A source can fail before the cluster has its first transaction.
+        return False
+    # A former source shares no GTIDs with the cluster if it failed before the cluster had its first transaction.
     return cluster.was_source(read_identity(session)) or compare(gtids, cluster.state).shares_history()
 
 
@@ -54,6 +56,7 @@ class Replacement:
         session = self._session
         cluster = self._cluster
         cluster.refresh()
+        # A switchover or failover is running, or the cluster is not reading from its source.
         if cluster.state.metadata.promotion is not None or cluster.client.status().source.state != "connected":
             raise OperationError(
                 f"the cluster has no working source, so it may need the data of {self._name}",
@@ -62,6 +65,7 @@ class Replacement:
             )
         refuse_source(session, session.variables(), cluster)
         refuse_if_in_use(session, session.variables(), [cluster.source], Use.FENCED)
+        # The transactions of an unrelated server are not errant: they are the data that the user wants deleted.
         if has_cluster_history(session, cluster) and (errant := cluster.errant_gtids(session, read_position(session))):
             raise OperationError(
                 f"{self._name} has this cluster's data, and transactions that the cluster lacks: {errant}",

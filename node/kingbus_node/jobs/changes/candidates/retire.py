@@ -50,7 +50,10 @@ def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> Re
 
 
 class _Retirement:
-    """Takes one server out of failover. Its `session` is None if it is unreachable, or must not be touched."""
+    """Takes one server out of failover.
+
+    A method's `session` is None if the login to the server has failed, or if it is the source under another name.
+    """
 
     def __init__(self, context: JobContext, server: Address, deployment: Deployment) -> None:
         self._client = context.client
@@ -66,9 +69,11 @@ class _Retirement:
         server = self._server
         settings = self._settings
         self._refuse_without_failover()
-        # `polled` is None if the leader does not watch the server, and its `door` is None if the leader cannot reach
-        # it.
+        # `polled` is None if the leader does not watch the server. Its `door` is the server's access mode, which is
+        # None if the leader cannot reach it.
         polled = _check_role(self._client, server)
+        # After an interrupted run, the leader may still watch a server that the files no longer list. If neither has
+        # it, the remaining steps only clean up.
         is_listed = server in settings.servers or polled is not None
         leader_reaches_it = polled is not None and polled.door is not None
         users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
@@ -85,6 +90,7 @@ class _Retirement:
                 session = None  # the settings list another name of the source, which must not be touched
             elif is_listed:
                 self._close_to_writes(session, cluster, users)
+            # A node that only the user can restart still has the old settings.
             if not self._unlist(cluster.view.source):
                 return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
             cluster = read_running_cluster(self._client)
@@ -126,6 +132,7 @@ class _Retirement:
         return not awaits_user or _check_role(self._client, server) is None
 
     def _refuse_if_promoted(self, cluster: RunningCluster) -> None:
+        """Refuse to go on if a promotion has chosen the server before the nodes had the new settings."""
         if cluster.view.source == self._server:
             raise OperationError(
                 f"{self._server} has become the source meanwhile",
@@ -164,6 +171,7 @@ def _check_role(client: AdminClient, server: Address) -> Candidate | None:
     source = primary.server
     if source == str(server):
         raise _is_source(server)
+    # A switchover or failover is in progress.
     if primary.promotion:
         raise OperationError(Message("a promotion is running (", primary.promotion, "). Wait for it"), Reason.BUSY)
     is_source_unreachable = primary.open is None
@@ -184,7 +192,7 @@ def _is_source(server: Address) -> OperationError:
 
 
 def _log_in(server: Address, login: Login, observer: Observer, *, must_answer: bool) -> DbaSession | None:
-    """Return a session, or None for a server that the leader cannot poll either."""
+    """Return a session, or None if the server is down or refuses the login, and the leader cannot poll it either."""
     try:
         with first_login():
             return DbaSession(login, server, observer, job=Job.PREPARE)
@@ -201,7 +209,7 @@ def _warn_if_open(server: Address, cluster: RunningCluster, observer: Observer) 
     metadata = cluster.view.state.metadata
     if str(server) not in (known.address for known in metadata.known_sources.values()):
         return
-    if str(server) in metadata.starts_fenced:
+    if str(server) in metadata.starts_fenced:  # the leader has seen that its settings fence it after a restart
         observer.note(f"{server} was the source. If it returns, it starts fenced, and nothing will open it.")
     else:
         observer.note(
@@ -213,7 +221,11 @@ def _warn_if_open(server: Address, cluster: RunningCluster, observer: Observer) 
 def _release_binlogs(
     client: AdminClient, server: Address, session: DbaSession | None, cluster: RunningCluster, observer: Observer
 ) -> None:
-    """Forget the replica that the server once was. Without a session, it is known as a source or by its address."""
+    """Make the cluster forget the server as a replica, so that it keeps no binlogs for it.
+
+    That replica is found by the server's identity, or else by its address. Without a session, the identity is known
+    only if the server was once the source.
+    """
     known = cluster.view.state.metadata.known_sources.values()
     keys = [one.identity for one in known if one.address == str(server)]
     if session is not None:

@@ -29,6 +29,7 @@ def remove_server(section: Document, server: Address, source: Address) -> None:
         return [name for name in listed if Address.parse(str(name), MYSQL_PORT) not in addresses]
 
     section["endpoints"] = without(section["endpoints"], server) or [str(source)]
+    # The source may just have become the endpoint, and an endpoint need not be listed as a candidate too.
     if (failover := section.get("failover")) and failover.get("candidates"):
         endpoints = (Address.parse(str(name), MYSQL_PORT) for name in section["endpoints"])
         failover["candidates"] = without(failover["candidates"], server, *endpoints)
@@ -61,7 +62,7 @@ def close(session: DbaSession, cluster: ClusterView, accounts: Collection[str]) 
             server.set_read_only()
     elif cluster.was_source(read_identity(session)):
         observer.step(f"Fence {name}, which was the source and is no replica")
-        if session.dialect.has_set_persist:
+        if session.dialect.has_set_persist:  # otherwise only my.cnf can make the fence outlast a restart
             server.persist_fencing()
         server.fence()
         server.stop_writes()
@@ -79,7 +80,7 @@ def release_replica(session: DbaSession) -> None:
             f"To admit readers after a restart, {name} needs init_connect in my.cnf without the SIGNAL. Keep "
             "read_only. Remove rpl_semi_sync_master_enabled if it is there, because it would stop replication."
         )
-    elif read_persisted(session).get("offline_mode") == "ON":
+    elif read_persisted(session).get("offline_mode") == "ON":  # failover has made MySQL start fenced
         observer.step(f"Let {name} start read-only instead of fenced")
         session.run("SET PERSIST_ONLY super_read_only = ON", "RESET PERSIST offline_mode")
     if read_access(session).is_fenced:
@@ -105,8 +106,10 @@ def describe_leftovers(
             f"{server} keeps the nodes' accounts, whose passwords also work on the source. To remove them, run there: "
             f"SET sql_log_bin = 0; {'; '.join(statements)};"
         )
+    # ``source prepare`` saves this script before failover changes the settings, and ``failover off`` deletes it.
     if (script := directory / failover_off.file_name(server)).exists():
         yield f"{server} keeps its settings for failover. {script} restores the earlier ones, and lifts any fence."
+        # MariaDB has failover's settings in my.cnf, which the script cannot edit.
         if session is not None and not session.dialect.has_set_persist:
             yield (
                 "A restart would undo that, so also remove the lines for failover from its my.cnf. Keep those for the "

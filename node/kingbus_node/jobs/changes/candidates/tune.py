@@ -34,7 +34,8 @@ class TuneResult:
 def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
     """Give a server more workers, even if the DBA has chosen few. Raises OperationError, ServerError and AdminError.
 
-    The source is set up too, as far as it has its defaults: on MySQL 8.0, it decides what can be applied together.
+    The source is set up too, because on MySQL 8.0 it decides which transactions can be applied together. There, only
+    the settings that still have their defaults are changed.
     """
     cluster = read_cluster(context.client)
     if not cluster.manages(request.server):
@@ -46,6 +47,7 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
     if context.client.primary().promotion is not None:
         raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
     with _session(context, request.server) as session, _session(context, cluster.source) as source:
+        # A restore, fill, rewind or rebuild has begun to change the server, and has not finished.
         if command := unfinished_command(session):
             raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(request.server):

@@ -43,7 +43,7 @@ _DRAIN_HOOK: Final = "If the servers have the shutdown hook that drains them, su
 @dataclass(frozen=True, slots=True)
 class TurnOffResult:
     source: Address
-    was_on: bool  # or an earlier run, or an edit, had left work
+    was_on: bool  # failover was on, or an interrupted run or an edit of the files had left parts of it behind
     work_left: Sequence[Text] = ()
 
 
@@ -88,6 +88,7 @@ class _TurningOff:
             self._confirm()
 
         self._close_to_writes(sessions, {read_user(settings), read_user(admin_settings(settings))})
+        # Some node keeps managing the servers until the user restarts it.
         if is_on and not self._stop_managing(others):
             return TurnOffResult(source, was_on, [_AGAIN])
         with naming(source):
@@ -129,7 +130,10 @@ class _TurningOff:
                 retired_server.close(session, self._cluster, node_users)
 
     def _check_cluster(self) -> None:
-        """Refuse while only failover could make a server writable."""
+        """Refuse if a promotion is running, or has replaced the source since this job began.
+
+        Also refuse if the source takes no writes, because only failover could make it writable again.
+        """
         primary = self._client.primary()
         if primary.promotion or primary.server != str(self._source):
             raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
@@ -147,7 +151,10 @@ class _TurningOff:
         return self._stack.enter_context(contextlib.closing(session))
 
     def _reach(self, servers: Sequence[Address]) -> tuple[Mapping[Address, DbaSession], Mapping[Address, Text]]:
-        """Return the sessions, except with other names of the source, and why the remaining servers have none."""
+        """Log in to the servers. Return the sessions, and for each server that is left for a later run, the reason.
+
+        An address that is another name of the source is in neither.
+        """
         sessions = {}
         away: dict[Address, Text] = {}
         for server in servers:
@@ -197,7 +204,8 @@ class _TurningOff:
         `is_on`: failover was on when this run began. `was_on`: it was, or it had left settings or servers behind.
         """
         persists = session.dialect.has_set_persist
-        # A MariaDB shows no sign that outlasts the nodes' settings, so it is always restored.
+        # On MySQL, the script or the persisted fence shows whether anything is left to restore. MariaDB persists
+        # nothing that would show it, so it is always restored.
         if not (is_on or self._has_leftovers(session)) and persists:
             return []
         unfencing = [f"RESET PERSIST IF EXISTS {name}" for name in _FENCE] if persists else []
@@ -236,7 +244,9 @@ class _TurningOff:
         self._restore_settings(session)
         # On MySQL, the fence is persisted and can be removed here. On MariaDB, it is in my.cnf.
         if session.dialect.has_set_persist:
-            if read_access(session).is_fenced and read_access(session).is_read_only:  # it has restarted meanwhile
+            # A replica that has restarted since the nodes stopped managing it is still fenced. If it is read-only, it
+            # can safely admit readers.
+            if read_access(session).is_fenced and read_access(session).is_read_only:
                 session.run("SET GLOBAL offline_mode = OFF")
             retired_server.release_replica(session)
         else:
@@ -268,6 +278,7 @@ class _TurningOff:
             section["endpoints"] = [str(self._source)]
             if away:
                 section["failover"] = (section.get("failover") or {}) | {"candidates": [*map(str, away)]}
+                # The read replicas that were reached are finished, so they leave the settings.
                 for server in set(self._files.config.source.failover.read_replicas).difference(away, [self._source]):
                     retired_server.remove_server(section, server, self._source)
             else:

@@ -81,7 +81,7 @@ class AccountChange:
             with naming(server.address):
                 # A server that the binlog does not reach is changed directly, with sql_log_bin = 0.
                 is_direct = not is_logged or (server is not source and not self._replicates(server))
-                if is_direct or server is source:
+                if is_direct or server is source:  # on the others, replication makes the change
                     check_may_alter(server.session, self._accounts(server))
                 if is_direct and not AccountLog(server).may_skip_binlog:
                     raise OperationError(
@@ -183,7 +183,8 @@ class AccountChange:
         is_strict = insists_on_text(server.variables)
         statements = allowing_hashes(server.variables, statements)
         if is_strict and is_new:
-            # The server would log the text, and cannot check a hash. So it checks the text on an account of its own.
+            # MariaDB with strict_password_validation cannot validate a hash, and would log the password as text. So it
+            # validates the text on a temporary account, outside the binlog, and the real account gets the hash.
             trial = f"{_TRIAL_ACCOUNT} IDENTIFIED BY {quote(session.secret(self.new.decode()))} ACCOUNT LOCK"
             checks = (f"CREATE OR REPLACE USER {trial}", f"DROP USER {_TRIAL_ACCOUNT}")
             statements = [*checks, *statements] if is_direct else [UNLOGGED, *checks, LOGGED, *statements]
@@ -203,8 +204,10 @@ class AccountChange:
             raise
 
     def _log_in(self, server: ServerPlan) -> None:
-        """Prove each valid password. That also fills the cache of caching_sha2_password, which every change empties,
-        and which nodes cannot fill over TLS if they know the server only by its public key.
+        """Log in with each password that should be valid now, and raise ServerError if the server denies it.
+
+        That also fills the cache of caching_sha2_password, which every change empties, and which nodes cannot fill
+        over TLS if they know the server only by its public key.
         """
         # Only an account that applies to this machine, and needs no client certificate, can be tried from here.
         accounts = [one for one in read_credentials(server.session, self.user) if one.admits_here]
@@ -215,7 +218,9 @@ class AccountChange:
             try:
                 login = replace(server.session.login, user=self.user, password=password, origin="")
                 login.connect(server.address).close()
-            except ServerError as error:  # a fence, a lock or a limit applies only once the password is accepted
+            except ServerError as error:
+                # A fence, a locked account or a limit refuses a login only after the password was accepted, so that is
+                # no failure. A fence may do so by closing the connection.
                 is_denied = isinstance(error, Refused) and error.code in UNKNOWN_LOGIN
                 if is_denied or (isinstance(error, Disconnected) and not server.access.is_fenced):
                     raise
@@ -257,13 +262,17 @@ class AccountChange:
         plugins = {account.host: account.plugins for account in self._accounts(source)}
         for server in self.servers[1:]:
             for account in self._accounts(server):
+                # The statements depend on the authentication plugin, so those of the source would not suit this server.
                 if plugins.get(account.host, account.plugins) != account.plugins:
                     return f"it has another authentication plugin on {server.address}"
         return ""
 
     @staticmethod
     def _replicates(server: ServerPlan) -> bool:
-        """Return whether the source's changes soon arrive. A delayed replica gets them too late."""
+        """Return whether the source's changes soon arrive on a server.
+
+        They do not if its replication is stopped or delayed, or if its login as a replica is refused.
+        """
         # A member of a group gets the changes through Group Replication or Galera.
         return server.group is not None or any(
             channel.receiving

@@ -55,6 +55,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
         if _READ_TOKEN_NAMES.intersection(request.names) and files.find_read_token() is None:
             return [_add_read_token(context, request, nodes)]
         wanted = _secrets_to_rotate(secrets, request.names, context.observer)
+        # With failover, HAProxy may ask the nodes where to route, and with older nodes it needs the token for that.
         if files.config.source.failover.mode != "off" and any(ADMIN_TOKEN_OWNER in one.owners for one in wanted):
             nodes.warn_of_checks_with_token()
         given = None
@@ -115,7 +116,7 @@ def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequenc
     with _changing(context, request) as (rotation, nodes):
         secrets = find_secrets(nodes.files)
         wanted = select_secrets(secrets, request.names) if request.names else secrets
-        found = [rotation.progress.find(secret) for secret in wanted]
+        found = [rotation.progress.find(secret) for secret in wanted]  # None for one without an unfinished change
         if changes := [change for change in found if change is not None]:
             rotation.discard(changes)
         return [shortest_name(change.secret, secrets) for change in changes]
@@ -130,7 +131,8 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
         try:
             yield Rotation(context, request, nodes), nodes
         except OperationError as error:
-            if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):  # as in a failover
+            # A server has failed in the middle of the change, as in a failover. Such an error has no advice yet.
+            if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):
                 raise OperationError(Message(error), advice="Run the same command again to continue") from error
             raise
         if nodes.missed:

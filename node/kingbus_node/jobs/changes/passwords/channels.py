@@ -31,6 +31,7 @@ class ClusterChannels:
         self._cluster = cluster
         channels = [channel for channel in read_channels(session) if channel.user in users]
         name = cluster.name_for(session.dialect)
+        # A channel that has not connected yet does not know its source's identity, and is recognized by its address.
         self.found = [one for one in channels if one.source.name == name or one.address in cluster.nodes]
         # A channel that has never connected knows no server_id of its source, so that may be the cluster.
         self.is_complete = all(one in self.found or one.source.server_id for one in channels)
@@ -72,6 +73,8 @@ class ClusterChannels:
 
     def _would_lose_transactions(self, channel: ChannelStatus) -> bool:
         """Return whether a change would delete relay logs with transactions that the cluster cannot send again."""
+        # MySQL since 5.7 can change the login while the applier runs, and then keeps the relay logs. If all that was
+        # received is applied, deleting them loses nothing.
         keeps_relay_logs = channel.applying and self._session.dialect.changes_receiver_alone
         if keeps_relay_logs or channel.received == channel.applied:
             return False
@@ -83,7 +86,8 @@ class ClusterChannels:
         """Stop the threads that must not run during the change, set the password, and start them again."""
         session = self._session
         dialect = self._session.dialect
-        name = channel.name if dialect.has_channel_filters or channel.name else None  # None names no channel
+        # The default channel's name is ''. Before MySQL 8.0, its statements name no channel at all, which None means.
+        name = channel.name if dialect.has_channel_filters or channel.name else None
         must_stop = {
             "IO_THREAD": channel.receiving,
             "SQL_THREAD": channel.applying and not dialect.changes_receiver_alone,

@@ -20,7 +20,8 @@ def add_read_token(nodes: RunningNodes, observer: Observer, given: bytes | None)
         raise OperationError(
             "the nodes have no admin token, so a read-only token would restrict nobody. Set admin.token_file first"
         )
-    # Later releases that lack the setting refuse it when their hosts check the files, before anything is stored.
+    # `old_nodes` cannot reload their settings. A newer node that still lacks the read-only token needs no check here:
+    # it refuses the setting when its host checks the files, before anything is stored.
     if earlier := nodes.old_nodes:
         raise OperationError(
             f"the release on {', '.join(earlier)} has no read-only token. Nothing was changed. Upgrade the nodes first"

@@ -107,12 +107,14 @@ def select_secrets(secrets: Sequence[Secret], names: Sequence[str]) -> list[Secr
 def shortest_name(secret: Secret, secrets: Sequence[Secret]) -> str:
     """Return a name that selects only this secret."""
     owner = secret.owners[0]
+    # The plain name is ambiguous if a user of the nodes and an account on the source both have it.
     return owner.name if select_secrets(secrets, [owner.name]) == [secret] else str(owner)
 
 
 def _uses(files: ClusterFiles) -> Iterator[_Use]:
     """Yield the uses by the nodes' accounts on the servers, by the nodes' users, and by the admin API."""
     config = files.config
+    # Without a separate admin account, both are the same, and `find_secrets` joins their uses.
     for settings in (config.source, admin_settings(config.source)):
         user_file = None if settings.user_file is None else files.shown(settings.user_file)
         user = read_user(settings.model_copy(update={"user_file": user_file}))
@@ -139,6 +141,7 @@ def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[_Use]:
 
     def password_file(login: Document) -> Path | None:
         file = login.get("password_file")
+        # There is no file if the list itself has the password or its hash.
         return None if file is None else Path(normpath(listing.parent / str(file)))
 
     for name, entry in entries.items():
@@ -166,7 +169,7 @@ def _secret(files: ClusterFiles, uses: Sequence[_Use]) -> Secret:
     obstacle = ""
     if any(file is None for _, file in uses):
         obstacle = "it is not in a file of its own. Move it to one, and name that with password_file"
-    elif reasons := [*filter(None, map(files.obstacle, paths))]:
+    elif reasons := [*filter(None, map(files.obstacle, paths))]:  # on Kubernetes, such as an immutable Secret
         obstacle = reasons[0]
     elif outside := [path for path in paths if not files.shown(path).is_relative_to(files.directory)]:
         obstacle = f"{outside[0]} is outside {files.directory}, so the hosts would not get it. Move it there"

@@ -53,6 +53,7 @@ class RunningNodes:
         try:
             self._deployment.apply()
         except UnreachedHostsError as error:
+            # Some hosts did not get the files, or did not reload them.
             if not self._force:
                 lines = [*error.hosts.values(), "Run the same command again when it is back"]
                 raise OperationError(Message.join("\n", lines)) from error
@@ -68,6 +69,7 @@ class RunningNodes:
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
         # If the status names no current source, assume the first endpoint.
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
+        # Without failover, the endpoints that are stored in the cluster count, because the files only seed them.
         listed = stored if settings.failover.mode == "off" else settings.servers
         return list(dict.fromkeys((current, *listed)))
 
@@ -110,7 +112,8 @@ class RunningNodes:
         """Warn of each node whose release would refuse HAProxy's checks once the admin token has changed."""
         for name, client in self._deployment.clients().items():
             with contextlib.suppress(AdminError):
-                if not client.can_route():  # that came with the release whose checks ignore the token
+                # The release that added routing is also the first whose checks for HAProxy need no token.
+                if not client.can_route():
                     self._observer.note(
                         f"Warning: {name} is of a release that needs the admin token for HAProxy's checks. If you use "
                         "HAProxy, give it the new token at once, or it shuts applications out."

@@ -1,7 +1,8 @@
 """The progress of each secret's change, which a later run resumes.
 
-The old and the new secret are in the `companions` of its files, from before any server has the new one until none has
-the old one. The phases stay with the cluster's files, and the nodes do not get them.
+Each file of a secret has two `companions`: files with the old and the new value, which the nodes both accept. They
+exist from before any server has the new value until none has the old one. The phases stay with the cluster's files,
+and the nodes do not get them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ class ChangePhase(StrEnum):
 
 @dataclass(slots=True)
 class SecretChange:
-    """The change of one secret. `old` is None once only the nodes may still know it."""
+    """The change of one secret.
+
+    `old` is None if an interrupted discard has already removed the old value from the servers and from the cluster's
+    files. Only the nodes may then still know it.
+    """
 
     secret: Secret
     phase: ChangePhase

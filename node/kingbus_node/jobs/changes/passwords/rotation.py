@@ -47,9 +47,9 @@ _GRACE: Final = 2.0
 class OldSecret(Enum):
     """The time at which the old secret is discarded."""
 
-    WHEN_UNUSED = auto()
-    NOW = auto()
-    LATER = auto()
+    WHEN_UNUSED = auto()  # the default: in this run, unless a reader may still need it
+    NOW = auto()  # ``--discard-old``
+    LATER = auto()  # ``--keep-old``: with ``passwords discard``
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +99,7 @@ class Rotation:
                 self._observer.note(f"An earlier run has begun to change {secret}. This one continues it.")
         with self._servers(wanted) as servers:
             changes = [change or self._new_change(secret, given, servers) for secret, change in found.items()]
+            # A resumed change skips the phases that it has passed, so each step takes only those that are due.
             self._check(_in(changes, ChangePhase.ACCEPTING), servers)
             self._with_channels(changes, ClusterChannels.check)
             self.progress.begin(change for change in changes if found[change.secret] is None)
@@ -130,6 +131,7 @@ class Rotation:
 
     def _check_unused(self, readers: KnownReaders) -> None:
         """Refuse, unless forced, while one of these readers may be connected with the old password."""
+        # `silent` are the nodes that did not respond, so their readers are unknown.
         if readers.silent and not self._request.force:
             raise OperationError(
                 f"{', '.join(readers.silent)} did not say whether the old password is still in use. Nothing was "
@@ -174,7 +176,7 @@ class Rotation:
             return SecretChange(secret, ChangePhase.ACCEPTING, old, given)
         if secret.names(OwnerKind.ACCOUNT):
             new = generate_password(server.variables for server in servers)
-        else:  # a server's policy could ask for more than a channel stores
+        else:  # no server's policy applies, and one could ask for a longer password than a replica's channel stores
             new = secrets.token_hex(16).encode()
         return SecretChange(secret, ChangePhase.ACCEPTING, old, new)
 
@@ -183,6 +185,7 @@ class Rotation:
         for account in self._accounts(changes, servers):
             account.check()
         for change in changes:
+            # `old_nodes` run a release that accepts only one value of a secret.
             single = list(self._nodes.old_nodes) if change.secret.is_checked_by_nodes else []
             for account in self._accounts([change], servers):
                 single += [str(server.address) for server in account.with_one_password()]
@@ -206,7 +209,8 @@ class Rotation:
                 try:
                     account.accept_both()
                 except PasswordRejectedError:
-                    if number == 0:  # or else an account already has it
+                    # Several accounts can share a secret. After the first, one has the new password, so it is kept.
+                    if number == 0:
                         self.progress.forget_old([change])
                         self.progress.end([change])
                     raise
@@ -256,7 +260,7 @@ class Rotation:
         """
         users = change.secret.names(OwnerKind.USER)
         policy = self._request.old
-        # NOW is ``--discard-old``, and LATER is ``--keep-old``. Without a user of the nodes, no reader has the secret.
+        # Without a user of the nodes, no reader has the secret.
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
             return None
         readers, silent = self._other_readers(change, replicas)
@@ -293,8 +297,10 @@ class Rotation:
         self.progress.end(changes, waiting)
 
     def _disconnect(self, readers: KnownReaders) -> None:
+        """Disconnect the readers that may have logged in with an old password, and warn of nodes that listed none."""
         for reader in readers.known:
-            # The nodes take a moment to report an old password, and a leaked one must not be missed.
+            # ``--discard-old`` may be meant for a leaked password, and the nodes take a moment to report who has used
+            # the old one. So with that option, every connected reader is disconnected.
             if reader.connected and (reader.old_password or self._request.old is OldSecret.NOW):
                 name = describe_readers([reader])
                 self._observer.step(f"Disconnect {name}, which may have logged in with the old password")
@@ -351,13 +357,16 @@ class Rotation:
     def _with_channels(
         self, changes: Sequence[SecretChange], action: Callable[[ClusterChannels, bytes], None]
     ) -> _Replicas:
-        """Call `action` with each user's channels on each server, and its new password. An address that a reader has
-        reported is never tried, because anyone with a leaked password could then collect the DBA's.
+        """Call `action` with each user's channels on each server, and its new password. Return what was found.
+
+        The servers are those that failover manages, which may be away, and those named with ``--replica``, which must
+        respond. An address that a reader has reported is never tried, because anyone with a leaked password could then
+        collect the DBA's.
         """
         replicas = _Replicas()
         named = self._request.replicas
         users = {user for change in changes for user in change.secret.names(OwnerKind.USER)}
-        if not users:
+        if not users:  # only tokens or accounts on the source change, and no channel logs in with those
             return replicas
         cluster = self._nodes.view()
         # A candidate needs the whole binlog, so none replicates as a user that has a table filter.

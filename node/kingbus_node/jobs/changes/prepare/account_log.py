@@ -42,7 +42,7 @@ class AccountLog:
         no password into a binlog, or else raise OperationError.
         """
         source = self._source
-        if self.obstacle:
+        if self.obstacle:  # the statements stay on this server, so only its own accounts matter
             return [] if exists else [create_user(source, account, name)]
         logged = create_user(source, account, name, is_logged=True, requirement=requirement)
         # MariaDB with strict_password_validation refuses a new account's hash, because it cannot validate that.

@@ -82,6 +82,7 @@ def plan_accounts(
         if missing := grants.missing(dict.fromkeys(node_privileges(server.dialect, account, failover=failover))):
             statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
             to_grant += missing
+        # On MySQL, only performance_schema shows the nodes who holds a lock, and all settings of a replica.
         reads_performance_schema = account.manages and server.dialect.relies_on_performance_schema
         if reads_performance_schema and not grants.has("SELECT", "performance_schema.*"):
             statements.append(f"GRANT {OPTIONAL_GRANT} TO {name}")
@@ -107,7 +108,7 @@ def node_privileges(dialect: Dialect, account: NodeAccount, *, failover: bool) -
     if account.reads:
         yield "REPLICATION SLAVE"
         yield dialect.binlog_monitor_privilege
-        if failover:
+        if failover:  # the nodes must be able to read the binlog of a fenced source
             yield dialect.fence_privilege
     if account.manages:
         yield from dialect.admin_privileges
@@ -127,11 +128,13 @@ def _password_clauses(
     server: ServerPlan, account: NodeAccount, *, is_logged: bool = False, requirement: str = ""
 ) -> str:
     """Return the end of a CREATE USER or ALTER USER. `requirement` is a REQUIRE clause with a space before it."""
+    # Refuse a password that is empty, or has a line break, spaces or quotes that were probably not meant as part of it.
     if hint := password_hint(account.password):
         raise OperationError(
             f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
         )
-    # MySQL logs a hash in place of the password. MariaDB logs the statement as it is, and often has no TLS.
+    # MySQL logs a hash in place of the password. MariaDB logs the statement as it is, and often has no TLS, so it
+    # gets a hash. Only one that validates passwords strictly gets the text, in a statement that is not logged.
     if server.dialect.takes_password_hash and (is_logged or not insists_on_text(server.variables)):
         digest = native_hash(account.password).hex().upper()
         password = f"PASSWORD {quote(server.session.secret(f'*{digest}', 'hash'))}"
@@ -160,7 +163,7 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
             # A fenced server does not tell which account has matched, so that is known only if there is just one.
             if getattr(error, "code", None) in _FENCED and len(hosts) == 1:
                 return hosts[0]
-            if not isinstance(error, Refused):
+            if not isinstance(error, Refused):  # a lost connection or a failed query says nothing about the password
                 raise
             hint = password_hint(account.password)
             oddity = f", which {hint}," if hint else ""
@@ -177,6 +180,7 @@ def _outdated_host(session: DbaSession, account: NodeAccount) -> str | None:
     try:
         _existing_host(session, account)
     except OperationError as error:
+        # The password does not work. With several accounts of that name, it is unknown which one to reset.
         if error.reason is Reason.ACCOUNT and len(hosts := account_hosts(session, account.user)) == 1:
             return hosts[0]
     return None

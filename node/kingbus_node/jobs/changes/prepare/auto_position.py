@@ -32,6 +32,7 @@ def switch(server: ServerPlan, cluster: ClusterView) -> None:
     session = server.session
     channel = ReplicaChannel(server.session, default=True)
     session.observer.step(f"Let {server.address} replicate by GTID")
+    # With auto-position, it would apply these transactions a second time. A dry run skips this check.
     if missing := session.after_changes(lambda: _missing_gtids(server, cluster)):
         server.todo.append(
             Message(

@@ -40,12 +40,14 @@ def _why_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bool
         return f"has none of the source's tables, but has data in {', '.join(list_databases(candidate.session))}"
     lineage = trace_lineage(read_gtids(candidate.session), candidate.identity, read_gtids(source.session))
     has_other_gtids = lineage.has_own or lineage.has_foreign
+    # A server that the cluster knows needs less proof: some GTIDs of the source, or else none that the source lacks.
     if is_listed and (lineage.is_shared or not has_other_gtids):
         return ""
     if other_channels:
         return _why_replica_is_unrelated(candidate, source, other_channels, lineage)
     if has_data:
         return _why_data_is_unrelated(candidate, lineage)
+    # The server is empty and no replica. If it has readers, it may be another topology's new source.
     readers = candidate.readers()
     return f"has replicas of its own ({', '.join(readers)})" if readers and not is_listed else ""
 
@@ -54,6 +56,7 @@ def _why_replica_is_unrelated(
     candidate: ServerPlan, source: ServerPlan, channels: Sequence[ChannelStatus], lineage: Lineage
 ) -> str:
     """Judge a replica whose `channels` are not known to lead to the source. It may read the cluster, or a replica."""
+    # On MariaDB, GTIDs can match by chance, if the replica's own source has the same server_id as this one.
     if _is_copy(lineage) and not any(_reads_from_namesake(channel, candidate, source) for channel in channels):
         return ""
     return f"replicates from {channels[0].address}"
@@ -63,6 +66,7 @@ def _why_data_is_unrelated(candidate: ServerPlan, lineage: Lineage) -> str:
     """Judge a server that has data, and is no replica."""
     if not _is_copy(lineage):
         return "has data, and its GTIDs do not show that it is a copy of the source"
+    # A copy that has its own writes, and still takes more, may be in use as the source of another application.
     if lineage.has_own and not candidate.access.is_read_only:
         return "is writable, and has transactions of its own"
     return ""

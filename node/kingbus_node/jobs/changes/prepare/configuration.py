@@ -66,7 +66,7 @@ class _FailoverEdit:
         for key, servers in self.server_lists.items():
             failover[key] = list(servers)
         if self.rejoin == "manual" and not self.knows_rejoin:
-            failover.pop("rejoin", None)  # manual is the default
+            failover.pop("rejoin", None)  # manual is the default, and an older node would reject the key
         elif self.rejoin:
             failover["rejoin"] = self.rejoin
 
@@ -82,6 +82,7 @@ class _FirstFailoverEdit(_FailoverEdit):
         failover = source["failover"]
         if not self.has_nodes:  # a node of an earlier release would reject the key
             failover.setdefault("crashed_after", CRASHED_AFTER)
+        # Unless the DBA has configured an admin account, failover gets one that is separate from the reading one.
         if not failover.get("admin_user_file"):
             failover |= _ADMIN_FILES
 
@@ -123,6 +124,7 @@ def plan_configuration(
     failover = _plan_failover(settings, request, knows_rejoin=knows_rejoin, has_nodes=has_nodes)
 
     def edit(source: Document) -> None:
+        # A configuration with ``user_file`` takes the name from there. `name_accounts` refuses another one.
         if request.user and "user_file" not in source:
             source["user"] = request.user
         source.setdefault("password_file", SOURCE_PASSWORD)
@@ -156,6 +158,7 @@ def _plan_failover(
 ) -> _FailoverEdit | None:
     """Return the edit of the failover `settings` that the request asks for, or None if it asks for none."""
     failover = settings.failover
+    # With ``--reads-only``, a server that is a candidate counts as new too, because it moves to the other list.
     listed = failover.read_replicas if request.reads_only else settings.servers
     added = [str(address) for address in request.candidates if address not in listed]
     turns_on = failover.mode == "off" and bool(request.mode or request.candidates or request.rejoin)
@@ -200,7 +203,8 @@ def plan_tls(files: ClusterFiles, session: DbaSession, *, is_new: bool) -> None:
     """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
     tls = session.login.tls
     modes = get_args(TlsMode)
-    # A node that only verifies the CA does not send its password for caching_sha2_password.
+    # A node that only verifies the CA does not send its password for caching_sha2_password. So if the server has a
+    # public key for that plugin, the nodes merely require TLS, and recognize the server by the key.
     needs_key = tls.mode == "verify-ca" and bool(check.public_key(session))
     mode = "required" if needs_key else tls.mode
     # The modes are ordered by strictness, so the nodes are already at least as strict.
@@ -248,7 +252,7 @@ def name_accounts(
 
 def _admin_name(files: ClusterFiles, user_file: Path, request: PrepareRequest) -> str:
     """Return the name of the account that manages servers: that in its file, or else the requested or default one."""
-    if not user_file.exists():
+    if not user_file.exists():  # as when this run turns failover on, and has yet to write the file
         return request.admin_user or ADMIN_USER
     user = text_files.read_text(user_file).strip()
     if not user or "\n" in user:

@@ -39,7 +39,8 @@ def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) 
     source, *candidates = servers
     trusted = {*own_users, *(server.session.login.user for server in servers)}
     holders = {server: _read_untrusted(server, trusted) for server in servers}
-    # A logged REVOKE stops a replica that lacks the account.
+    # A logged REVOKE stops a replica that lacks the account. So it is advised only for the grantees that every
+    # replicating candidate has too.
     replicated = {holder.grantee for holder in holders[source]}
     for server in candidates:
         if server.channels:
@@ -70,6 +71,7 @@ def _read_untrusted(server: ServerPlan, trusted: Collection[str]) -> list[Holder
     with naming(server.address):
         holders = read_holders(server.session)
     narrowed = (replace(one, accounts=tuple(filter(is_untrusted, one.accounts))) for one in holders)
+    # A holder is an account or a role, and its `accounts` are those that can use its privileges.
     return [one for one in narrowed if one.accounts]
 
 

@@ -73,6 +73,7 @@ def _statements(server: ServerPlan) -> Iterator[str]:
     persisted = read_persisted(server.session)
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
+    # `persist` has the settings that the plan changes with SET PERSIST, and `option_lines` those for my.cnf.
     to_persist: list[str] = [name for name in _TUNED if name in server.persist]
     if server.dialect.has_set_persist:
         to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later
@@ -83,7 +84,9 @@ def _statements(server: ServerPlan) -> Iterator[str]:
             yield f"SET PERSIST_ONLY {name} = {literal(name, persisted[name])}"
         else:
             yield f"RESET PERSIST IF EXISTS {name}"
-    if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
+    # Turn the scheduler on again only if the server is read-only when the script runs. A writable one is the source,
+    # whose scheduler is still as the DBA last set it.
+    if variables["event_scheduler"] == "ON":
         yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"
     # MySQL is fenced by offline_mode, and MariaDB by init_connect.
     if server.dialect.has_offline_mode:
@@ -98,7 +101,10 @@ def _semi_sync_statements(server: ServerPlan) -> Iterator[str]:
     variables = server.variables
     *options, enabled = map(variables.own_name, server.dialect.semi_sync_settings)
     yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout
+    # A variable is missing if the server has no semi-sync plugin yet.
     for name in options:
         yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"
-    if variables.get(enabled) == "ON":  # not on a replica, whose applier would wait for an acknowledgement
+    # It is turned on only if the server is writable when the script runs. A replica's applier would wait for an
+    # acknowledgement.
+    if variables.get(enabled) == "ON":
         yield f"SET GLOBAL {enabled} = {_IS_WRITABLE}"

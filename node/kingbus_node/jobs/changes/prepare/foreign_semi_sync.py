@@ -29,7 +29,10 @@ def is_served_by_others(source: ServerPlan, reader: str | None) -> bool:
 
 
 def describe(source: ServerPlan, settings: SourceSettings, *, has_others: bool) -> str:
-    """Say what a cluster without failover will do on a source that has semi-sync on."""
+    """Say what a cluster without failover will do on a source that has semi-sync on.
+
+    `has_others`: the source has enough other semi-sync replicas to commit without the cluster.
+    """
     if not has_others:
         if not settings.semi_sync:
             return f"{source.address} has semi-sync on. The cluster will not acknowledge: source.semi_sync is false."
@@ -45,17 +48,21 @@ def describe(source: ServerPlan, settings: SourceSettings, *, has_others: bool) 
 
 
 def refuse_takeover(source: ServerPlan, candidates: Sequence[ServerPlan], reader: str | None) -> None:
-    """Raise OperationError if failover would take semi-sync away from other replicas, be they candidates or too few.
-    For `reader`, see `is_served_by_others`. Raises ServerError.
+    """Raise OperationError if the source has semi-sync replicas, in whose place failover would acknowledge commits.
+
+    That holds even if they are the candidates, or are too few to satisfy the source. For `reader`, see
+    `is_served_by_others`. Raises ServerError.
     """
     if not is_on(source):
         return
     readers = source.readers()
     others = [user for user in readers if user != reader]
-    # The source only counts its semi-sync dumps, and that of a cluster of an earlier release looks like any other.
+    # The source only counts its semi-sync connections, and that of a cluster of an earlier release looks like any
+    # other. So there are three signs of a semi-sync replica, which the last condition combines.
     replicas = [one for one in candidates if one.replicates_from(source)]
     asynchronous = [one for one in replicas if one.channels[0].connected and not _acknowledges(one)]
     cluster_dumps = len(readers) - len(others)
+    # The source has more semi-sync connections than the cluster's account can explain.
     has_more_clients = read_semi_sync(source.session).clients > cluster_dumps
     # A semi-sync replica that is disconnected now is missing from that count.
     has_absent_client = any(_acknowledges(one) and not one.channels[0].connected for one in replicas)

@@ -70,7 +70,7 @@ class GtidChange:
         the search for the replicas has met.
         """
         source = self._source
-        if not self._lacking:
+        if not self._lacking:  # every server has GTIDs
             return True
         is_alone = self._cluster is None and not self._followers and not obstacles  # nothing reads from the source
         # The DBA's account may not change global variables, as at a cloud provider.
@@ -91,6 +91,7 @@ class GtidChange:
         return not found
 
     def _find_obstacles(self) -> Iterator[str]:
+        """Yield why the applications, the replicas or the DBA's privileges keep GTIDs from being turned on."""
         source = self._source
         cluster = self._cluster
         if source.lacks_gtids:
@@ -126,6 +127,7 @@ class GtidChange:
         for server in self._lacking:
             if server not in permissive:
                 _set(server, **_SETTINGS)
+        # `by_position` means that the cluster still reports no GTIDs, as it also can after an interrupted run.
         if cluster is not None and (cluster.by_position or source.lacks_gtids):
             self._await_cluster("report gtid_mode = ON", lambda view: not view.by_position)
         return self._work_left(permissive)
@@ -173,6 +175,7 @@ class GtidChange:
             self._await_idle(source)
         if self._needs_transaction:
             self._observer.step("Write a transaction with a GTID, and wait until it has arrived everywhere")
+            # A follower may read from the nodes, which must report the new mode before it can take the next step.
             if self._cluster is not None and self._followers:
                 modes = (_PERMISSIVE, GTIDS_ON)
                 self._await_cluster("notice the new gtid_mode", lambda view: view.state.metadata.gtid_mode in modes)
@@ -189,6 +192,7 @@ class GtidChange:
     def _await_arrival(self, gtids: ExecutedSet) -> None:
         """Wait until the cluster and the replicas have the `gtids` of the first transaction."""
         source = self._source
+        # The statement has added no GTID on the source, so there is nothing whose arrival could be awaited.
         if not gtids:
             raise OperationError(
                 f"{source.address} did not log {_FIRST_TRANSACTION}. Remove its binlog filters, and run this again",
@@ -219,6 +223,8 @@ class GtidChange:
                 raise self._stalled(server.address, "end its transactions without a GTID", "Commit or end them")
 
     def _await_cluster(self, what: str, condition: Callable[[ClusterView], bool]) -> None:
+        """Wait until the cluster meets a condition. `what` follows "the cluster did not" in the error."""
+
         def holds() -> bool:
             assert self._cluster is not None
             self._cluster.refresh()

@@ -20,6 +20,7 @@ _UNSAFE_CREATE: Final = (
 
 def application_obstacles(source: ServerPlan) -> Iterator[str]:
     """Yield why enforce_gtid_consistency might refuse the applications' statements. Raises ServerError."""
+    # A source that already enforces it refuses nothing new.
     if source.variables["enforce_gtid_consistency"] != "ON" and (statements := _unsafe_statements(source)):
         yield (
             f"with GTIDs it would refuse {statements}. Run it with enforce_gtid_consistency = WARN for a while, fix "
@@ -29,6 +30,7 @@ def application_obstacles(source: ServerPlan) -> Iterator[str]:
 
 def _unsafe_statements(source: ServerPlan) -> str:
     """Return a phrase for the statements that the source may run, and would refuse with GTIDs; or ''."""
+    # With GTIDs, CREATE TABLE … SELECT needs MySQL 8.0.21 and an engine with atomic DDL, which is InnoDB.
     if not source.dialect.has_atomic_create_select or source.variables["default_storage_engine"] != "InnoDB":
         return "CREATE TABLE … SELECT"
     if source.variables["binlog_format"] == "STATEMENT":
@@ -40,7 +42,10 @@ def _unsafe_statements(source: ServerPlan) -> str:
 
 
 def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], cluster_uuid: str | None) -> Iterator[str]:
-    """Yield why one of the servers could not take the steps with the source."""
+    """Yield why one of the servers could not take the steps with the source.
+
+    `others` are the candidates and the named replicas. `cluster_uuid` is None if no running cluster is known.
+    """
     if source.lacks_gtids and source.channels:
         yield f"it replicates from {source.channels[0].address}. Run this command on that source first"
     named = {server.identity.uuid: server for server in (source, *others)}
@@ -56,9 +61,9 @@ def replication_obstacles(source: ServerPlan, others: Sequence[ServerPlan], clus
             yield f"{name} has several sources. {by_hand}"
         elif not channel.is_working:
             yield f"{name} is a replica that is not running. Start it"
-        elif channel.source.uuid == cluster_uuid:
+        elif channel.source.uuid == cluster_uuid:  # a working replica of the cluster is fine, even with a delay
             continue
-        elif channel.source.uuid not in named:
+        elif channel.source.uuid not in named:  # its own source is not among the servers that take the steps
             yield f"{name} replicates from {channel.address}. If that is a replica too, name it with --replica"
         elif named[channel.source.uuid].is_delayed:
             yield f"{name} replicates from the delayed replica {channel.address}. {by_hand}"

@@ -40,7 +40,9 @@ def find_replicas(
     found = FoundReplicas()
     known = {server.identity.uuid for server in servers}
     for server in map(open_server, request.replicas):
-        if server.identity.uuid and server.identity.uuid not in known:  # MariaDB has none, and takes both kinds
+        # Skip a server that was named twice, and MariaDB, which has no UUID, and accepts transactions with and without
+        # a GTID.
+        if server.identity.uuid and server.identity.uuid not in known:
             known.add(server.identity.uuid)
             found.servers.append(server)
             if not server.channels:  # a mistyped address must not change another application's server
@@ -53,6 +55,7 @@ def find_replicas(
         found.obstacles += _cluster_obstacles(cluster, known, source.address.port)
     everyone = [*servers, *found.servers]
     for server in everyone:
+        # Count those of the server's readers that are known, in case the DBA's account may not list its replicas.
         expected = sum(one.replicates_from(server) and one.channels[0].connected for one in everyone)
         if server is source and cluster is not None:
             expected += 1  # the cluster itself
@@ -99,6 +102,7 @@ def _unknown_replicas(server: ServerPlan, expected: int, known: Collection[str])
             yield f"{server.address} has replicas, which your account may not list. Name each with --replica HOST:PORT"
         return
     for replica in registered:
+        # A reader that has sent no UUID is no MySQL server, and has no gtid_mode to change.
         if replica.uuid and replica.uuid not in known:
             yield (
                 f"{server.address} has a replica with server_id {replica.server_id}. Name it with --replica HOST:PORT, "

@@ -87,6 +87,7 @@ class Members:
         self._members: list[_Member] = []
         seen = {source.address}
         for member in found:
+            # Keep each address once. Replicas without a host may all have the same port, and are different servers.
             if member.address not in seen or not member.address.host:
                 seen.add(member.address)
                 self._members.append(member)
@@ -102,7 +103,8 @@ class Members:
         cluster_hosts = {host for user, host in dumps if user == self._account.user}
 
         def is_cluster(server_id: int, host: str) -> bool:
-            # Toward MariaDB, a cluster adds a multiple of `STRIDE` to its id.
+            # Toward MariaDB, a cluster adds a multiple of `STRIDE` to its id. If the files have another id than the
+            # running cluster, such a large id from a host that reads with the nodes' account gives it away.
             has_its_id = (server_id - cluster_id) % STRIDE == 0
             return has_its_id or (server_id >= STRIDE and host in cluster_hosts)
 
@@ -111,8 +113,10 @@ class Members:
             for identity, address in registered
             if not is_cluster(identity.server_id, address.host)
         ]
-        # On Kubernetes the operator chooses the cluster's id, and the cluster reports no host.
+        # The nodes' account reads the binlog, but no replica was recognized as the cluster, so it may still be in the
+        # list. That happens on Kubernetes, where the operator chooses its id. The cluster reports no host.
         self._may_list_cluster = bool(cluster_hosts) and len(replicas) == len(registered)
+        # A replica without report_host registers only its port. Try each such port on each host that reads the binlog.
         ports = sorted({replica.address.port for replica in replicas if not replica.address.host} - {0})
         hosts = sorted({host for user, host in dumps if user != self._account.user})
         return replicas + [_Member(_Origin.GUESSED, Address(host, port)) for host in hosts for port in ports]
@@ -120,7 +124,7 @@ class Members:
     def check_galera(self) -> None:
         """Raise OperationError if the members of a Galera cluster would number transactions differently."""
         source = self._source
-        # The source is in no group, or in one of Group Replication.
+        # The source is in no group, or in one of MySQL servers, whose members always agree on GTIDs.
         if source.group is None or source.group.galera is None:
             return
         groups: list[Group | None] = [source.group]
@@ -159,6 +163,7 @@ class Members:
     def _visit_all(self) -> bool:
         """Visit the members whose outcome can still change, and return whether any has denied the login."""
         for member in self._members:
+            # A denied login may succeed once the account has replicated. An unreachable member is not tried again.
             if member.address.host and member.outcome in (_Outcome.UNVISITED, _Outcome.DENIED):
                 self._source.session.tick()
                 self._visit(member)

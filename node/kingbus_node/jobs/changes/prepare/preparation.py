@@ -173,7 +173,7 @@ class _Preparation:
 
     def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
-        # Its account does not read from the source, and the user has named no node.
+        # There is no sign: the cluster's account does not read from the source, and the user has named no node.
         if not self._is_running and client.url == DEFAULT_URL:
             return
         try:
@@ -184,6 +184,7 @@ class _Preparation:
                     "prepared"
                 )
         except (OperationError, AdminError) as error:
+            # The user has interrupted the command.
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
             # A missing or unrelated answer matters only if this cluster is known to read from the source.
@@ -217,6 +218,7 @@ class _Preparation:
             with naming(server.address):
                 refuse_unrelated(server, source, is_listed=server.address in listed or self._reads_cluster(server))
         self._plan_semi_sync(reader, admin, is_new=is_new)
+        # There is an admin account exactly if failover will be on.
         result = self._without_failover(reader) if admin is None else self._with_failover(reader, admin)
         if note := undo_format_note(source):
             self._observer.note_once(note)
@@ -242,6 +244,7 @@ class _Preparation:
         self._change_settings(source)
         on_replicas = gtids.run() if gtids else []
         source.session.after_changes(partial(self._check, source, reader, None))
+        # `after_changes` skips its action in a dry run, and then returns None.
         left = source.session.after_changes(partial(self._record_members, members, account, reader))
         self._check_retention()
         return PrepareResult(files, self._servers, elsewhere=[*on_replicas, *(left or ())])
@@ -255,6 +258,7 @@ class _Preparation:
         self._plan_settings(admin, empty)
         gtids = self._plan_gtids()
         risks = list(self._plugin_risks())
+        # The DBA must act before GTIDs can be turned on. `_plan_gtids` has added the steps to the servers' work.
         if source.lacks_gtids and gtids is None:
             return PrepareResult(files, self._servers, awaits=Prerequisite.GTIDS, elsewhere=risks)
         if risks:
@@ -279,6 +283,7 @@ class _Preparation:
         self._plan_failover_off(admin)
         self._compare_session_defaults()
         self._describe_rewind(admin)
+        # The nodes cannot tell a source with a channel from a demoted one, so it stays unwritable after a restart.
         for channel in source.channels:
             problem = describe_leftover_channel(source.dialect, channel.name, channel.address)
             self._observer.note_once(f"Warning: {source.address} {problem};")
@@ -296,7 +301,8 @@ class _Preparation:
                 self._set_up_failover(server, statements)
         left = [] if plan.gtids is None else plan.gtids.run()
         self._switch_to_auto_position(has_gtids=plan.gtids is not None)
-        # ``candidates add`` lists its server only once that is filled, and has no lines left to add to my.cnf.
+        # ``candidates add`` lists its server only once that is filled (`lists_candidates`), and needs no more lines in
+        # my.cnf (`awaits_restarts`). ``source prepare`` always writes the files here.
         awaits_restart = self._request.awaits_restarts and self._candidates[0].option_lines
         if files.changes and self._request.lists_candidates and not awaits_restart:
             self._source.session.after_changes(files.write)
@@ -360,7 +366,7 @@ class _Preparation:
         """Return the change that turns GTIDs on where they are off, or None if the DBA has to act first."""
         source = self._source
         cluster = self._cluster
-        if not source.dialect.has_gtid_mode:
+        if not source.dialect.has_gtid_mode:  # MariaDB always has GTIDs, so this change does nothing
             return GtidChange(source, (), None)
         found = find_replicas(self._servers, self._request, cluster, self._open_server)
         if self._no_answer and source.lacks_gtids:
@@ -373,6 +379,7 @@ class _Preparation:
                 )
             )
         elif source.lacks_gtids and cluster is None and self._files.hosts:
+            # ``setup`` has written files for nodes, so the cluster may have replicas that cannot be listed now.
             self._observer.note("No node is running, so only the replicas that you name with --replica get GTIDs.")
         gtids = GtidChange(source, [*self._candidates, *found.servers], None if cluster is None else cluster.view)
         return gtids if gtids.plan(found.obstacles) else None
@@ -479,6 +486,7 @@ class _Preparation:
 
     def _write(self, files: ClusterFiles, write: Callable[[], None]) -> None:
         """Announce the changed files, and store them with `write`, except in a dry run."""
+        # Without `lists_candidates`, the configuration's new failover settings are not stored, so it is not named.
         named: list[object] = [
             one for one in files.changes if self._request.lists_candidates or one.name != CONFIGURATION
         ]
@@ -565,7 +573,7 @@ class _Preparation:
         If the source keeps none, the DBA must change that, so it is added to the source's work.
         """
         source = self._source
-        # The source writes no binlog yet.
+        # The source writes no binlog until the DBA has added this line to my.cnf.
         if "log_bin" in source.option_lines:
             return
         retention = read_binlog_retention(source.session)
@@ -573,6 +581,7 @@ class _Preparation:
         if retention.seconds == 0:
             source.todo.append(f"{fact}, so even a short outage of the cluster can leave a gap. {retention.remedy}")
             return
+        # Without any limit, `fact` says "until an administrator purges them", to which "until then" refers.
         limit = "for that long at most" if retention.max_bytes or retention.expiry is not Expiry.NEVER else "until then"
         text = f"{source.address} {fact}. The cluster may be away {limit}."
         self._observer.note_once(f"Warning: {text} {retention.remedy}." if retention.remedy else text)
@@ -582,9 +591,9 @@ class _Preparation:
         self._observer.step(f"Check {server.address} as the nodes will")
         route = server.session.login.route_by_name
         settings = self._files.config.source.for_listed_servers()
-        # The checks would only repeat what is left to do.
         gtid_mode = read_variable(server.session, "gtid_mode")  # this run may have changed it
         lacks_gtids = admin is not None and gtid_mode not in (None, "ON")
+        # While the server awaits a restart or GTIDs, the checks would only repeat what is already left to do.
         is_pending = bool(server.option_lines) or lacks_gtids
         with check.log_in(route(server.address), settings) as connection:
             # A running cluster has passed these checks, and would take a second registration for another reader.

@@ -107,7 +107,7 @@ class ServerPlan:
                 self.option_lines[name] = "binlog" if name == "log_bin" else "ON"
         if "log_bin" in self.option_lines and self.variables["binlog_format"] != "ROW":
             self.option_lines["binlog_format"] = "ROW"
-        if not admin:
+        if not admin:  # without failover, the cluster needs only the binlog
             return
         if self.variables[FLUSH_AT_COMMIT] in LOSSY_FLUSH:
             self._change(FLUSH_AT_COMMIT, "1")
@@ -124,18 +124,22 @@ class ServerPlan:
         with warning_on_refusal(self.session):
             self.parallel = plan_set_up(self.session)
             lines = lacking_option_lines(self.session, self.parallel)
+            # If other lines need a restart anyway, these are listed with them.
             if self.option_lines:
                 self.option_lines |= lines
             else:
                 self.parallel_lines = lines
 
     def _failover_option_lines(self, admin: str) -> dict[str, str]:
-        """Return the lines that MariaDB's my.cnf may lack. A value from SET GLOBAL does not count: a restart would undo
-        it.
+        """Return the lines that MariaDB's my.cnf may lack, so that it starts fenced, read-only and crash-safe.
+
+        The file cannot be read from here, so the running values stand for it. A value from SET GLOBAL does not count,
+        because a restart would undo it.
         """
         variables = self.variables
         changed = read_set_since_start(self.session)
         current = read_init_connect(self.session)
+        # A fenced server runs without its scheduler. Its init_connect then records whether the DBA wants it on.
         scheduler = variables["event_scheduler"] == "ON" or init_connect.wants_scheduler(current)
         wanted = {
             "server_id": variables["server_id"],
@@ -147,9 +151,11 @@ class ServerPlan:
             "read_only": "ON",
             "init_connect": init_connect.fenced(current, scheduler=scheduler),
         }
+        # Any existing fence will do, even if its text is not exactly the wanted one.
         actual = {**variables, "init_connect": wanted["init_connect"] if self.access.is_fenced else current}
         if "init_connect" in changed and self._is_polled(admin):
-            # A cluster has unfenced it, which hides how it started. The cluster's status knows that.
+            # A running cluster has unfenced it with SET GLOBAL, which hides how it started. Assume that my.cnf has
+            # these lines, and leave it to the cluster's status to report if it does not.
             actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
             actual["init_connect"] = wanted["init_connect"]
             changed = frozenset()

@@ -84,11 +84,11 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
             raise
         with contextlib.closing(login.connect(address)) as connection:
             management = read_management(connection)
-        # Then only some grants are missing, and the error already names them.
+        # The account may change settings and replication, so it lacks only other grants, which the error names.
         if management.may_manage:
             raise
         problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"
-        if management.provider is None:
+        if management.provider is None:  # the DBA's own server, or that of a provider which Kingbus does not recognize
             remedy = Message(
                 f"On a provider's server no account may, so {_WITHOUT_FAILOVER}. On your own server: ", error
             )
@@ -105,7 +105,8 @@ def _lock(session: DbaSession, mark: str) -> None:
     `mark` is a lock name that only this run uses, so a server that is named twice already has it taken.
     """
     is_new = get_lock(session, mark, 0)
-    if is_new is None and read_group(session) is not None:  # None: the server has no named locks
+    # None means that the server forbids GET_LOCK, as a member of a Galera cluster may.
+    if is_new is None and read_group(session) is not None:
         return  # a group has no candidates, and no other Kingbus command changes its members
     if is_new is False:
         raise OperationError(

@@ -82,6 +82,7 @@ class SharedAccount:
         name = f"{quote(account.user)}@{quote(host or '%')}"
         wanted = list(node_privileges(source.dialect, account, failover=False))
         missing = grants.missing(wanted)
+        # A privilege that the account already has is granted again for the members, if the DBA's account can do so.
         privileges = [one for one in wanted if one in missing or session.grants.has(one)]
         reads_retention = any(grants.has("SELECT", scope) for scope in ("mysql.*", RDS_CONFIGURATION))
         lacks_retention = not reads_retention and has_table(session, RDS_CONFIGURATION)
@@ -92,7 +93,7 @@ class SharedAccount:
         if missing:
             check_may_grant(session, privileges)
         elif missing_to_grant(session, wanted) or (not lacks_retention and members.all_have_account()):
-            return
+            return  # the account is complete here, and sending it again is impossible or needless
 
         requirement = "" if host is None else self._tls_requirement(host)
         self._statements = [
@@ -133,6 +134,7 @@ class SharedAccount:
         where = f"User = {quote(self._account.user)} AND Host = {quote(host)}"
         kind, *values = self._session.query(f"SELECT ssl_type, {columns} FROM mysql.user WHERE {where}")[0]
         named = zip(("CIPHER", "ISSUER", "SUBJECT"), values, strict=True)
+        # Any other ssl_type is SPECIFIED, with a cipher, an issuer or a subject, or is empty, for no requirement.
         options = _REQUIREMENTS.get(str(kind)) or " AND ".join(f"{word} {quote(text)}" for word, text in named if text)
         return f" REQUIRE {options}" if options else ""
 

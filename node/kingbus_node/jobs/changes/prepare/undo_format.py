@@ -14,6 +14,7 @@ _WHOLE_ROWS: Final = {"binlog_format": "ROW", "binlog_row_image": "FULL", "binlo
 def undo_format_note(source: ServerPlan) -> Text:
     """Name the settings that undo needs. Return '' if the source logs whole rows, or will with its planned settings."""
     values = {**source.variables, **source.option_lines}
+    # A server that lacks a variable, as MariaDB does binlog_row_value_options, has no problem with it.
     lacking = {name: value for name, value in _WHOLE_ROWS.items() if values.get(name, value) != value}
     if not lacking:
         return ""

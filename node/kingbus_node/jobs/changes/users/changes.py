@@ -99,6 +99,7 @@ class _UsersChange:
         self._deployment = deployment
         self._files = deployment.files
         self._users = ClusterUsers(self._files)
+        # On Kubernetes, the Secret with the users may be immutable, or belong to another controller.
         if obstacle := self._files.obstacle(self._users.list_file):
             raise OperationError(f"cannot change the users: {obstacle}")
         self._status = self._client.status(disconnected=True)
@@ -110,9 +111,11 @@ class _UsersChange:
         users = self._users
         given = _read_optional_password(request.password_file)
         for_account = _read_optional_password(request.account_password_file)
+        # These are the nodes' own accounts on the source.
         if options.query_as in reserved_users(self._files.config.source):
             raise OperationError(reserved_user_message(str(options.query_as)), Reason.ACCOUNT)
-        mark = _mark("adding", name)  # has the password, whose file a kill can leave without its user
+        # A kill can leave a new user's password file without the user. This record then still has the password.
+        mark = _mark("adding", name)
         begun = self._files.recall(mark)
         if name in users.users:
             self._check_change(request, given)
@@ -126,7 +129,7 @@ class _UsersChange:
                 self._observer.note(f"Warning: {warning}.")
         # An existing user has no `file` if the list of users itself has its password or a hash.
         credentials = users.credentials(name, file) if file else {"user": name}
-        if options.query_as is None:
+        if options.query_as is None:  # the user needs no account on the source
             users.put(credentials, options, None)
         else:
             with self._source() as (source, candidates):
@@ -158,9 +161,11 @@ class _UsersChange:
                     "Leave out --password-file, or change the password with ", suggest("passwords rotate", name)
                 ),
             )
+        # The user already has these options, as when the command is repeated.
         if not (keys := wanted.differences(current)):
             return
         problem = f"{users.shown} has the user {name} with other values for {', '.join(keys)}. Nothing was changed"
+        # Even with ``--replace``, a user can only gain an account, and not lose or exchange the one that it has.
         if current.query_as not in (None, wanted.query_as):
             raise OperationError(
                 f"{problem}. Give --query-as {shell_words(current.query_as)}, or first remove the user"
@@ -175,6 +180,7 @@ class _UsersChange:
             )
 
     def _check_result(self, name: str, options: UserOptions, password: bytes | None) -> None:
+        """Log in to each node as the user. `password` is None if the list of users has only its hash."""
         if password is None:
             self._observer.note(f"The users file has only a hash of the password, so no login as {name} was tried.")
             return
@@ -184,7 +190,8 @@ class _UsersChange:
         """Drop the user's account if it is Kingbus's, and remove the user. Return the dropped account, if any."""
         users = self._users
         user = users.users.get(name)
-        # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
+        # An interrupted removal has left this record, which lists the user's password files. With it, a user that is
+        # already gone is no mistyped name.
         begun = self._files.recall(_mark("removing", name))
         # An interrupted `add` may have left an account, most likely under the user's name.
         account = name if user is None else UserOptions.of(user).query_as
@@ -235,18 +242,22 @@ class _UsersChange:
             self._files.remember(mark, None)
 
     def _readers(self, name: str, *, connected: bool) -> list[Replica]:
+        """Return the user's replicas and CDC tools: the `connected` ones, or else those that the nodes remember."""
         return [one for one in self._status.replicas if one.user == name and one.connected is connected]
 
     def _may_serve_candidates(self, name: str) -> bool:
         """Return whether a candidate replicates as this user, or may do so when it returns."""
         user = self._users.users.get(name)
-        modes = {self._status.failover, self._files.config.source.failover.mode}  # the first release reports none
+        # Both must say "off", because nodes of the first release report no mode, which then reads as "off".
+        modes = {self._status.failover, self._files.config.source.failover.mode}
         if modes == {"off"} or user is None or not UserOptions.of(user).can_replicate_all:
             return False
         others = [one for one in self._status.servers if one.role != "source"]
-        if others and all(one.state == "up" for one in others):  # so the connections tell
+        # If every candidate is up, the current connections show which users the candidates have.
+        if others and all(one.state == "up" for one in others):
             return bool(self._readers(name, connected=True))
-        # One that is away may have any user that a reader has had, or the one that Kingbus gives to its replicas.
+        # A candidate that is away may have any user that a reader has had. It may also have the first user that gets
+        # the whole binlog, which is the one that Kingbus gives to the replicas that it sets up.
         is_first = name == replication_user(self._files.shown(self._files.config.serve.users_file))
         return is_first or any(self._readers(name, connected=state) for state in (True, False))
 
@@ -259,7 +270,7 @@ class _UsersChange:
         elif self._may_serve_candidates(name):
             problem = f"a failover candidate that is away may replicate as {name}"
             remedy = "Wait until it is back"
-        elif silent := self._status.silent:
+        elif silent := self._status.silent:  # the nodes that did not respond
             problem = f"{', '.join(silent)} did not say whether {name} is in use"
             remedy = "Try again"
         else:
@@ -269,7 +280,7 @@ class _UsersChange:
         )
 
     def _disconnect(self, name: str) -> None:
-        """End the user's dumps, which a node of an earlier release would keep."""
+        """End the removed user's binlog connections, which a node of an earlier release would keep open."""
         self._status = self._client.status()
         for reader in self._readers(name, connected=True):
             with contextlib.suppress(RefusedError):  # its node has ended it meanwhile

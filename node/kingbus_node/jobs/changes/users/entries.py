@@ -58,6 +58,7 @@ class UserOptions:
     def differences(self, other: UserOptions) -> list[str]:
         """Return the keys whose values differ. The order of patterns does not count."""
         keys = [key for key in self.__slots__ if key != "tables" and getattr(self, key) != getattr(other, key)]
+        # Two filters with the same patterns still differ if only one passes views and triggers.
         switches = {tables.views_and_triggers for tables in (self.tables, other.tables) if tables}
         if not same_tables(self.tables, other.tables) or len(switches) > 1:
             keys.append("tables")
@@ -102,6 +103,7 @@ class ClusterUsers:
         except UsersError as error:
             raise OperationError(Message(error)) from error
         listed = parse_yaml(decode_text(files.read(self.list_file) or b"")).value
+        # `listed` is no list if the file is empty or missing, as it may be in a directory of users.
         self._entries: dict[str, Entry] = {one["user"]: one for one in listed} if isinstance(listed, list) else {}
 
     @property
@@ -115,7 +117,10 @@ class ClusterUsers:
         return None if password is None else password.encode()
 
     def password_file(self, name: str) -> Path | None:
-        """Return the file with an existing user's password, unless the list has that itself."""
+        """Return the file with an existing user's password, or None if the list has the password or its hash.
+
+        A user without an item exists only in a directory of users, as a file with its name.
+        """
         return self._file_of(self._entries[name]) if name in self._entries else self._root / name
 
     def store_password(self, name: str, password: bytes) -> Path:
@@ -134,6 +139,7 @@ class ClusterUsers:
         return self._beside(f"{account}{_MADE}")
 
     def made_password(self, account: str) -> bytes | None:
+        """Return the password that ``users add`` has recorded for an account, or None if it has not made that."""
         return self._read_password(self.made_file(account))
 
     def _read_password(self, file: Path) -> bytes | None:
@@ -141,7 +147,7 @@ class ClusterUsers:
         return None if content is None else decode_password(content)
 
     def sharing(self, account: str, but: str = "") -> list[User]:
-        """Return the users whose queries run under an account."""
+        """Return the users whose queries run under an account, except for the user that `but` names."""
         return [one for one in self.users.values() if one.user != but and one.query_as and one.query_as.user == account]
 
     def query_credentials(self, name: str) -> Entry:
@@ -179,10 +185,12 @@ class ClusterUsers:
     def delete_passwords(self, name: str, earlier: Iterable[Path]) -> list[Path]:
         """Delete a user's password files, if they are in the directory and nothing else names them.
 
-        Return its files, for the `earlier` of a later call, when the list may no longer name them.
+        Return its files. A run that continues an interrupted one passes those as `earlier`, because the list may no
+        longer name them.
         """
         entry = self._entries.pop(name, {})
         own = {self._file_of(entry), self._file_of(entry.get("query_as", {})), *earlier}
+        # A name with a slash, or that of the list itself, must not select a file to delete.
         may_name_file = Path(name).name == name and name != USERS
         if self.is_directory and may_name_file:  # this file alone makes a user, without any options
             own.add(self._root / name)
@@ -208,6 +216,7 @@ class ClusterUsers:
         return self.list_file.parent / (f".{name}" if self.is_directory else name)  # any other file there is a user
 
     def _file_of(self, part: Entry) -> Path | None:
+        """Return the password file of a user's item or of its `query_as`, or None if that names no file."""
         return self.list_file.parent / part["password_file"] if part.get("password_file") else None
 
     def _needed_files(self) -> set[Path]:

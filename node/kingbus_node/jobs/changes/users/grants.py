@@ -40,9 +40,9 @@ class Catalog:
     databases: Sequence[str]  # without the server's own
     tables: Sequence[TableName]  # with the views; at least those of `databases_in`
     views: Collection[TableName]
-    indirect_readers: Sequence[TableName]  # see `indirect_reads`
+    indirect_readers: Sequence[TableName]  # the views and MERGE tables that may read a hidden table
     ignore_case: bool
-    partial_revokes: Collection[bool]  # on the source and each candidate. With it, _ and % are no wildcards
+    partial_revokes: Collection[bool]  # its values on the source and the candidates. If on, _ and % are no wildcards
 
 
 class GrantPlan(NamedTuple):
@@ -70,15 +70,19 @@ def plan_unfiltered(dialect: Dialect) -> GrantPlan:
 def plan_filtered(tables: TableFilter, catalog: Catalog, dialect: Dialect) -> GrantPlan:
     """Return the privileges for a snapshot of the tables that a filter allows, by the rules above."""
     allowed = AllowedTables(tables, ignore_case=catalog.ignore_case)
-    # Where that privilege also reads the binlog, the node answers SHOW MASTER STATUS with its own account.
+    # On some servers, the privilege for SHOW MASTER STATUS also reads the binlog, with its hidden tables. It is left
+    # out there, and the node answers that statement with its own account.
     privileges = {ANY_TABLE: frozenset({RELOAD, dialect.binlog_monitor_privilege} - dialect.binlog_reading_privileges)}
     named = [_literal(pattern, allowed) for pattern in tables.include]
+    # A pattern with a wildcard for databases is granted only on those that exist (rule 4).
     gaps = ["databases that are created later"] if any(name.database is None for name in named) else []
     databases = databases_in(tables, catalog.databases, ignore_case=catalog.ignore_case)
     partial = _partial_databases(databases, allowed, catalog)
     for database in databases:
         scope = allowed.fold(TableName(_spelling(database, catalog), None))
-        if scope.database and database not in SYSTEM_SCHEMAS:  # it locks only the tables that it may read
+        # LOCK TABLES is granted by database, but applies only to the tables that the account may read. `scope` has no
+        # database if no GRANT can name this one alone.
+        if scope.database and database not in SYSTEM_SCHEMAS:
             privileges[scope] = frozenset((_LOCK_TABLES,))
         if database not in partial:
             privileges[scope] = privileges.get(scope, frozenset()) | {SELECT}
@@ -145,6 +149,7 @@ def _spelling(database: str, catalog: Catalog) -> str | None:
     if len(spellings) != 1:  # the name has _ or %, and the servers differ in partial_revokes
         return None
     (spelling,) = spellings
+    # The backslashes count toward the server's limit for the length of a name.
     return spelling if len(spelling) <= _MAX_NAME else None
 
 
@@ -167,6 +172,7 @@ def _partial_databases(databases: Sequence[str], allowed: AllowedTables, catalog
 def held(grants: Grants, dialect: Dialect) -> Privileges:
     """Return those of an account's privileges that a plan decides. Any others were added by an administrator."""
     ours = {SELECT, _SHOW_VIEW, _LOCK_TABLES, RELOAD, dialect.binlog_monitor_privilege}
+    # CREATE counts on a single table, where `changes` grants it for a moment, and a kill may have left it.
     found = {grant.on: grant.privileges & (ours | {CREATE} if grant.on.table else ours) for grant in grants.granted}
     return {scope: names for scope, names in found.items() if names}
 

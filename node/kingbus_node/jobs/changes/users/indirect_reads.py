@@ -40,6 +40,7 @@ def find_indirect_readers(
         return name in found or name.database not in known or not allowed.allows(name)
 
     while True:  # a reader that is found counts as hidden itself, so repeat until no further one turns up
+        # `names` is None if the definition does not tell what is read, which counts as reading a hidden table.
         more = {
             allowed.fold(reader): reader
             for reader, names in reads.items()
@@ -58,7 +59,8 @@ def _read_by_view(view: TableName, text: str, functions: Collection[TableName]) 
     reading = {*_READING_FUNCTIONS, *own}
     try:
         calls = called_functions(text, Statement(b""))
-        # The server hides the query, or the view calls a function that may read data.
+        # The server hides the query, or the view calls a function that may read data: one with a quoted name, one
+        # with a database before its name, or one of `reading`.
         if not text or "`(" in text or any(name.database or str(name.table).lower() in reading for name in calls):
             return None
         return list(named_tables(text, Statement(b"", view.database)))

@@ -47,7 +47,11 @@ class QueryAs:
         return SourceAccount(self._source, account, self._candidates)
 
     def plan(self, tables: TableFilter | None, given: bytes | None) -> Entry:
-        """Check everything, and return the value of `query_as`. `given` is the account's password, if it was named."""
+        """Check the account, plan its grants if it is Kingbus's, and return the value of `query_as` for the user.
+
+        `tables` is the user's filter, or None if it has none. `given` is the password in ``--query-as-password-file``,
+        or None without that option.
+        """
         users = self._users
         account = self._account
         known = self._find_holder()
@@ -74,8 +78,9 @@ class QueryAs:
             self._plan_own(password, tables)
         else:
             self._check(self._at_source(password).find_leak(tables))
-        if known:
+        if known:  # the users of one account share its password file
             return users.query_credentials(known.user)
+        # An administrator's account gets another file than `_file`, whose existence would mark it as Kingbus's.
         if not is_made:
             return users.credentials(account, users.store_password(f"{account}.at-source", password))
         users.files.set(self._file, password)
@@ -117,24 +122,27 @@ class QueryAs:
         if self._planned is None:
             return
         at_source, password = self._planned
-        if password != self._recorded:  # the record comes first, or a kill would leave an account that is not ours
+        # Record a new password before the account has it. Otherwise a kill would leave an account that a later run
+        # takes for somebody else's.
+        if password != self._recorded:
             self._session.perform(lambda: self._users.files.write_now(self._file, password), preview=lambda: None)
         try:
             at_source.create()
         except (QueryError, Refused):  # such as a password that the server's policy refuses
             self._take_back(at_source)
             raise
+        # A dry run has created no account, so `after_changes` skips the login and returns None.
         if leak := self._session.after_changes(lambda: at_source.find_leak(tables)):
             self._take_back(at_source)
         self._check(leak)
-        if self._gaps:
+        if self._gaps:  # tables that the filter allows, but that the grants do not cover
             gaps = ", and ".join(self._gaps)
             self._session.observer.note(f"The grants leave out {gaps}. For a new table, run this command again.")
 
     def _take_back(self, at_source: SourceAccount) -> None:
         """Drop the account and its record again, if this run has made them. An earlier run's account stays."""
         if self._recorded is None:
-            if at_source.is_ours():
+            if at_source.is_ours():  # false if the server has refused to create it
                 at_source.drop()
             self._users.files.write_now(self._file, None)
 

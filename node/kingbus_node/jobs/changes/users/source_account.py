@@ -70,7 +70,7 @@ class SourceAccount:
             yield connection
 
     def is_ours(self) -> bool:
-        """Return whether the account for any host accepts the recorded password."""
+        """Return whether a login with the recorded password succeeds, and reaches the account with the host '%'."""
         try:
             with self._logged_in() as connection:
                 return connection.value("SELECT CURRENT_USER()") == f"{self._account.user}@%"
@@ -79,10 +79,14 @@ class SourceAccount:
                 return False
             if error.code != ER.NEW_ABORTING_CONNECTION:  # init_connect fails after the password was accepted
                 raise
+            # That error does not tell which account has matched, so this one must be the only one of its name.
             return self._hosts(self._session) == ["%"]
 
     def plan(self, tables: TableFilter | None) -> Sequence[str]:
-        """Plan the account and its grants, and return the allowed tables that those leave out, as phrases."""
+        """Plan the account and its grants, and return the allowed tables that those leave out, as phrases.
+
+        `tables` is the user's filter, or None if the user may read all tables.
+        """
         session = self._session
         exists = bool(self._hosts(session))
         refuse_anonymous_account(session, self._account)
@@ -97,7 +101,8 @@ class SourceAccount:
         self._check_may_grant(current, wanted)
         statements = []
         if exists and not self._source.dialect.logs_existing_accounts:
-            # If the CREATE USER were not logged, a GRANT would give a replica the account without a password.
+            # MySQL before 8.0 does not log a CREATE USER IF NOT EXISTS that finds the account. The GRANT would then
+            # create it without a password on a replica that lacks it. So it is dropped and created again.
             statements.append(f"DROP USER IF EXISTS {self._name}")
             exists = False
             current = {}
@@ -189,11 +194,14 @@ class SourceAccount:
     def _may_grant(self, privilege: str, scope: TableName) -> bool:
         """Return whether the DBA's account has a privilege for this scope, and so could pass it on."""
         own = self._session.grants
-        if scope.database is None:  # a provider's partial revokes pass on to the account
+        # A global privilege will do even if a provider has revoked it for some databases, which `has` would refuse.
+        # The new account inherits those partial revokes.
+        if scope.database is None:
             return not own.global_privileges.isdisjoint((privilege, ALL))
         return own.has(privilege, f"{grants.unescaped(scope.database)}.*")
 
     def _check_may_grant(self, current: grants.Privileges, wanted: grants.Privileges) -> None:
+        """Refuse unless the DBA's account may create accounts, and has every privilege that is granted or revoked."""
         session = self._session
         needed = ((name, scope) for scope, names, _ in grants.changes(current, wanted) for name in names)
         missing = sorted({name for name, scope in needed if not self._may_grant(name, scope)})
@@ -202,6 +210,7 @@ class SourceAccount:
 
     def _check_may_change(self) -> None:
         """Refuse a change that cannot go through the binlog, unless it may stay on a source without candidates."""
+        # There is an obstacle if the source is a replica, is read-only, is offline in its group, or its commits hang.
         if not (obstacle := self._log.obstacle):
             return
         problem = f"{self._source.address} {obstacle}, so the account {self._account.user}"
@@ -235,7 +244,8 @@ class SourceAccount:
                 # A user without a filter may read everything, so only its login is tried.
                 return "" if tables is None else self._read_leak(connection, tables, indirect)
         except ReadsBinlogError as error:
-            return str(replace(error.problem, advice=error.remedy))  # the DBA has no session to reconnect
+            # The binlog has the hidden tables too. The error's own advice is for a client, and tells it to reconnect.
+            return str(replace(error.problem, advice=error.remedy))
         except (Refused, QueryError, Disconnected) as error:
             is_init_connect = error.code == ER.NEW_ABORTING_CONNECTION
             remedy = "Grant it what the server's init_connect needs" if is_init_connect else "Correct that"
@@ -267,7 +277,10 @@ class SourceAccount:
 
 
 def _readable_hidden_table(server: Queries, allowed: AllowedTables) -> str:
-    """Try the hidden tables that the account sees: through columns, wildcards, PUBLIC or the anonymous user."""
+    """Return a table that the filter hides but the account can read, or ''.
+
+    Trying each table also finds grants on columns, with wildcards, or to PUBLIC or the anonymous user.
+    """
     names = (name for database in list_databases(server) for name in read_table_names(server, database))
     return _first_readable(server, (name for name in names if not allowed.allows(name)))
 
