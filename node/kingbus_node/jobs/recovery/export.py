@@ -64,6 +64,7 @@ def export_transactions(context: JobContext, request: ExportRequest) -> ExportRe
     target = request.target
     gtids = _missing_gtids(status.source) if request.gtids is None else request.gtids
     wanted = _checked(gtids, status.gtid)
+    # The target is an open stream, such as standard output.
     if not isinstance(target, Path):
         return ExportResult(None, gtids, _download(context.client, wanted, target))
     path = target / _DEFAULT_NAME if target.is_dir() else target
@@ -101,7 +102,7 @@ def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
                     count += _copy(chunks, wanted, out)
         except BinlogError as error:
             raise OperationError(f"cannot read {file.name}: {error}") from error
-    if str(wanted):
+    if str(wanted):  # these GTIDs were in none of the files
         raise _not_found(wanted)
     out.flush()
     return count

@@ -60,6 +60,7 @@ def check_applier_settings(session: DbaSession, tables: Iterable[TableName]) -> 
             "without that option",
             Obstacle.SETTINGS,
         )
+    # In the mode IDEMPOTENT, an insert replaces a row with the same key instead of failing.
     if settings.overwrites_rows:
         raise CannotUndoError(
             f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",

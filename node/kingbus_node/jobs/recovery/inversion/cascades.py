@@ -27,10 +27,11 @@ class Cascade(NamedTuple):
         is_passed_on = self.on_delete if change.after is None else self.on_update
         if not is_passed_on:
             return False
-        if not self.positions or change.table.absent.intersection(self.positions):  # the key's value is unknown
+        # The key's columns are unknown, or the row images lack one of them. So its value cannot be compared.
+        if not self.positions or change.table.absent.intersection(self.positions):
             return True
         before = self._key(change.table, change.before)
-        if None in before:  # no row refers to such a key
+        if None in before:  # no row can refer to a key with a NULL
             return False
         # A delete always cascades, and an update only if it has changed the referenced columns.
         return change.after is None or before != self._key(change.table, change.after)
@@ -47,7 +48,8 @@ def cascades_of(keys: Sequence[CascadingKey] | None, table: MatchedTable) -> lis
     cascades = []
     columns = [column.name.lower() for column in table.definition.columns]
     for key in keys:
-        is_known = set(key.referenced) <= set(columns)  # or the key is that of another table with a similar name
+        # The keys may include one to another table with a similar name. Without positions, it counts for any change.
+        is_known = set(key.referenced) <= set(columns)
         positions = list(map(columns.index, key.referenced)) if is_known else []
         cascades.append(Cascade(key.child, positions, key.on_delete, key.on_update))
     return cascades

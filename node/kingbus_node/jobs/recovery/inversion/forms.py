@@ -81,7 +81,7 @@ class Field(NamedTuple):
         if self.is_string:
             data = self.string(data)
             return data.hex().upper() if self.is_searched or len(data) <= _SHORT else f"#{sha256(data).hexdigest()}"
-        if kind in _FLOATS:
+        if kind in _FLOATS:  # as a double, because the query's POINT widens a FLOAT too
             return struct.pack("<d", *struct.unpack(_FLOATS[kind], data)).hex().upper()
         if kind in _BITS:
             return str(int.from_bytes(data, "big" if kind is _T.BIT else "little"))
@@ -113,7 +113,8 @@ class Field(NamedTuple):
 
     def string(self, data: bytes) -> bytes:
         """Return the bytes that a string in a row image stands for."""
-        if self.column.type in _COMPRESSED:  # a first byte of 0: too short to compress
+        # MariaDB's COMPRESSED columns begin with a header byte, which is 0 if the value is stored uncompressed.
+        if self.column.type in _COMPRESSED:
             return b"".join(unpack_zlib(Reader([data]))) if data[:1] > b"\0" else data[1:]
         return data.ljust(self.padded_to, b"\0")
 
@@ -128,6 +129,7 @@ class Field(NamedTuple):
             text = repr(struct.unpack("<d", bytes.fromhex(form))[0])
             # Without an exponent, the server would read the number as a DECIMAL.
             return text if "e" in text else f"{text}e0"
-        if kind is _T.SET and int(form) >> 63:  # = takes the 64th member for a sign
+        # The server compares a SET as a signed number, so one with its 64th member equals only a negative literal.
+        if kind is _T.SET and int(form) >> 63:
             return str(int(form) - (1 << 64))
         return f"'{form}'" if kind in _TIMES else form

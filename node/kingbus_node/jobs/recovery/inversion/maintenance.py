@@ -48,9 +48,9 @@ def _is_maintenance(tokens: Tokens) -> bool:
     match kind.verb:
         case "FLUSH":
             return True
-        case "ANALYZE" | "OPTIMIZE":
+        case "ANALYZE" | "OPTIMIZE":  # without TABLE, it is MariaDB's ANALYZE of a statement
             return tokens.token in ("TABLE", "TABLES")
-        case "ALTER" if kind.object == "INSTANCE":
+        case "ALTER" if kind.object == "INSTANCE":  # ROTATE only replaces a master key of encryption
             return tokens.token == "ROTATE"
         case "ALTER" if kind.object == "TABLE":  # the grammar allows no other change beside these
             tokens.name()

@@ -63,7 +63,7 @@ class MatchedTable:
         name = mapped.map.name
         definition = _checked_definition(server, name, transaction)
         columns = definition.columns
-        # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
+        # A generated column has a `formula`. Even with binlog_row_image = FULL, MariaDB may leave one out.
         optional = [column for column in columns if column.formula and (server.dialect.is_mariadb or computes_columns)]
         # For each unique key on long values, MariaDB logs a hidden column with their hash.
         hidden = sum(index.is_hash for index in definition.unique_indexes)
@@ -99,7 +99,10 @@ def _fields(
 
 
 def _find_key(table: TableDefinition, fields: Mapping[str, Field]) -> tuple[str, list[Field]]:
-    """Return the name and the columns of the first unique key that can find a logged row; '' and none without one."""
+    """Return the name and the columns of the first unique key that can find a logged row; '' and none without one.
+
+    Queries must be able to use the key, none of its columns may be NULL, and the row images must have them all.
+    """
     for index in table.unique_indexes:
         if index.finds_rows and fields.keys() >= set(index.columns):
             return index.name, [fields[column] for column in index.columns]
@@ -111,7 +114,7 @@ def _checked_definition(server: Queries, name: TableName, transaction: Transacti
     table = read_table(server, name)
     if table is None:
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
-    if table.kind != "BASE TABLE":
+    if table.kind != "BASE TABLE":  # it is a system-versioned table or a sequence of MariaDB
         raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {table.kind}")
     if table.engine != "InnoDB":
         raise transaction.cannot_undo(

@@ -66,6 +66,7 @@ class Transaction:
 
     @property
     def may_change_data(self) -> bool:
+        """Whether it has changed rows, or was refused, so that its changes are unknown."""
         return bool(self.changes) or self.refusal is not None
 
     def describe(self) -> str:
@@ -220,9 +221,11 @@ class TransactionReader(ABC):
         elif code in STATEMENT_EVENTS:
             self._add_statement(transaction, Statement.read(Reader([event])))
         elif code in (_E.XID, _E.XA_PREPARE):
-            transaction.is_prepared = code == _E.XA_PREPARE and not event[HEADER_LENGTH]  # or it has only one phase
+            # XA COMMIT ONE PHASE logs an XA_PREPARE event too, whose first byte says that nothing stays prepared.
+            transaction.is_prepared = code == _E.XA_PREPARE and not event[HEADER_LENGTH]
             self._open = None
         elif code not in _COMMENTS | _STATEMENT_CONTEXT:
+            # Comments change nothing, and a context event only prepares a statement, which is judged when it follows.
             self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an unsupported event: {type_name(code)}")
 
     def _add_statement(self, transaction: Transaction, statement: Statement) -> None:
@@ -255,6 +258,7 @@ class TransactionReader(ABC):
         tables = ", ".join(map(str, named))
         summary = _keywords(statement) + (f" on {tables}" if tables else "")
         transaction.statements[summary] = None
+        # A change's first kind is its likeliest. A statement that names no table, such as GRANT, counts as `ANY_TABLE`.
         if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
             self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
         elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):

@@ -20,8 +20,10 @@ from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
-_TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)  # only another verification clears the second
-_ENOUGH: Final = 3  # the backup of a replica that lags may be behind the previous one
+# UNLOADABLE means that a backup's last verification could not load it. Only another verification clears that state.
+_TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)
+# A chain needs two dumps. A third is listed because the backup of a replica that lags may be behind the previous one.
+_ENOUGH: Final = 3
 _POLL_INTERVAL: Final = 1.0
 
 
@@ -58,8 +60,10 @@ class _Candidate(NamedTuple):
 def await_backups(
     catalog: ArchiveCatalog, patience: float, wait: Callable[[float], None], wanted: str | None = None
 ) -> list[ListedBackup]:
-    """List the backups among which `choose_chain` finds its two, once the archive has reached the newest, or that is
-    `patience` seconds old. `wait` takes seconds. Raises StoreError.
+    """List the backups among which `choose_chain` finds its two, oldest first. Raises StoreError.
+
+    If the archive still lacks transactions of the newest one, wait for their upload, but only until that backup is
+    `patience` seconds old. `wait` takes seconds. `wanted` is the id of the backup that the user has named, if any.
     """
     listed: list[ListedBackup] = []
     for _ in polling(patience, _POLL_INTERVAL, wait):
@@ -67,6 +71,7 @@ def await_backups(
         # A backup is ahead if it has transactions that are not archived yet, as is normal just after it was taken.
         if not listed or listed[-1].state is not BackupState.AHEAD:
             break
+        # `backup` is None only if its manifest cannot be read.
         newest = listed[-1].backup
         if newest is None or time.time() > newest.finished + patience:
             break
@@ -74,7 +79,10 @@ def await_backups(
 
 
 def _list_enough(catalog: ArchiveCatalog, wanted: str | None) -> list[ListedBackup]:
-    """List the newest backups, or those from `wanted` on, until there are `_ENOUGH` dumps with fingerprints."""
+    """List the newest backups, or those from `wanted` on, until there are `_ENOUGH` dumps with fingerprints.
+
+    Ids sort by time. Fingerprints are the checksums of a dump's tables, with which a restored server is compared.
+    """
     ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key >= (wanted or "")]
     count = _ENOUGH
     while True:
@@ -108,6 +116,7 @@ def choose_chain(
         last = _newest_to_verify(loadable)
         alone = last  # what is verified by itself if there is no chain
     else:
+        # The named backup is replayed up to the next dump. If none follows it, it is verified by itself.
         (alone,) = firsts
         last = _next_dump(alone, loadable) or alone
     restore = restore_to(last)
@@ -116,6 +125,7 @@ def choose_chain(
     first = _newest_leading_to(last, firsts, restore)
     if first is not None:
         return BackupChain(first.backup, last.backup, restore)
+    # No backup leads to `last`. If that is the dump after a named backup, the log must end at the named one instead.
     if alone is not last:
         restore.close()
         restore = restore_to(alone)
@@ -123,7 +133,11 @@ def choose_chain(
 
 
 def _loadable(listed: Sequence[ListedBackup]) -> list[_Candidate]:
-    """Return the dumps and clones that the archived binlogs continue, oldest first."""
+    """Return the dumps and clones that the archived binlogs continue, oldest first.
+
+    An item has no `backup` if its manifest is unreadable, and no `range` if no binlogs follow it. A COMMAND backup is
+    the output of the user's own tool, which Kingbus cannot load.
+    """
     return [
         _Candidate(item.backup, item.range, item)
         for item in listed
@@ -167,6 +181,7 @@ def _newest_leading_to(last: _Candidate, firsts: Sequence[_Candidate], restore: 
 def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> OperationError:
     """Return the error that says why the `wanted` backup, or with None every backup, cannot be loaded."""
     named = [item for item in listed if wanted in (None, item.id)]
+    # Nothing is named if the archive has no backups, or none with the wanted id.
     if not named and wanted is None:
         advice = Message("take one with ", suggest("backup create"))
         return OperationError("the archive has no backup", Reason.BACKUP, advice=advice)
@@ -177,6 +192,7 @@ def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> Op
     return OperationError(
         f"backup {named[-1].id} cannot be verified{others}",
         Reason.BACKUP,
+        # A backup without a problem is usable, but is the output of the user's own tool.
         cause=named[-1].problem or "it is not an SQL dump or a clone",
         advice=Message("See ", suggest("backup list")),
     )

@@ -18,7 +18,10 @@ from kingbus_node.util.suggestions import suggest
 
 
 def binlog_filter_warnings(source: SourceVariables | None) -> Iterator[str]:
-    """Yield a warning if the source keeps some databases out of its binlog, as with binlog_ignore_db."""
+    """Yield a warning if the source keeps some databases out of its binlog, as with binlog_ignore_db.
+
+    `source` is None if the archive has not recorded the source's settings.
+    """
     if source is not None and source.binlog_filters:
         yield (
             f"Warning: the source has {source.binlog_filters}. The changes that this keeps out of its binlog cannot be "
@@ -50,7 +53,7 @@ def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[
 
 
 def numbered_table(change: SchemaChange) -> TableName | None:
-    """Return the table to which a statement adds an AUTO_INCREMENT column, if it does."""
+    """Return the table to which a statement adds an AUTO_INCREMENT column, if it does. The type SERIAL implies that."""
     tokens = change.tokens()
     # A statement whose table cannot be told from its text gives no warning.
     with suppress(NotUnderstoodError):
@@ -67,6 +70,7 @@ def numbered_table(change: SchemaChange) -> TableName | None:
             if token == "ADD":
                 is_adding = True
                 tokens.skip("COLUMN")
+                # Pass over the name of the new column, so that it is not taken for a keyword.
                 if tokens.at_name:
                     tokens.advance()
             elif token == "," and not depth:

@@ -94,6 +94,7 @@ class DataChooser:
     def _continues_clone(self) -> bool:
         """Return whether an earlier run has begun to restore a clone. ``--table`` does that if there is no dump."""
         journal = self._server.journal
+        # There is no unfinished restore, or it is that of a scratch server, or it has loaded single tables of a dump.
         if journal is None or journal.spare or journal.tables:
             return False
         return self._server.find_clone(journal.backup) is not None
@@ -108,10 +109,17 @@ class DataChooser:
         return DataChoice(backup, start)
 
     def _start_on_server(self) -> ReplayStart | None:
-        """Return the start for the data that the server has, or None if a backup is to be loaded."""
+        """Return the start for the data that the server has, or None if a backup is to be loaded.
+
+        The server's journal is the record of an unfinished restore. A backup that such a run has loaded is replaced if
+        its load was interrupted or had only some tables, if its replay cannot continue, or if the user now names
+        another backup. Data that the user has loaded, or keeps with ``--backup none``, is never replaced.
+        """
         server = self._server
         journal = server.journal
-        if self._request.spare or (journal is not None and journal.spare):  # a spare's data is never reused
+        # A spare is the scratch server of ``backup verify`` or ``binlogs undo``. Whether this run or an earlier one has
+        # used the server as one, its data is never reused.
+        if self._request.spare or (journal is not None and journal.spare):
             server.check_spare(self._end)
             return None
         contents = classify_contents(
@@ -193,6 +201,7 @@ class DataChooser:
         target = self._restore.state.position or self._end
         restored = RestoredTables.read(session)  # a run records this once it has reached its target
         is_same_restore = restored == RestoredTables(wanted.include, str(target), tuple(self._skipped))
+        # No restore is unfinished, so the data is either the user's own or the result of a finished ``--table``.
         if self._server.journal is None and not is_empty(session):
             if restored is None:
                 raise OperationError(f"{self._name} has data. For --table, use an empty server", Reason.NOT_EMPTY)
@@ -200,20 +209,23 @@ class DataChooser:
                 raise restored.refusal(session)
             return self._confirm_restored_tables(wanted, restored)
         self._server.check_journal_for_tables(self._end)
-        # Once a run has reached its target, it drops the added tables, without which no replay can go on.
+        # Once a run has reached its target, it drops the tables that only its replay has needed. Without those, no
+        # replay can go on to another target.
         return self._load_or_resume_tables(wanted, may_resume=restored is None or is_same_restore)
 
     def _confirm_restored_tables(self, wanted: ReplayFilter, restored: RestoredTables) -> DataChoice:
         """Keep the data of a server on which the same command has finished, or refuse it if that data has changed."""
         session = self._session
         backup, start = self._choose_backup(self._skipped)
+        # The finished run has used a dump. Without one, nothing tells which tables the server should have.
         if isinstance(backup, StoredClone):
             raise restored.refusal(session)
         tables = self._select_tables(wanted, DumpContents(backup, session.tick), start)
         present = {tables.chosen.fold(table) for table in list_tables(session)}
+        # Somebody has dropped or renamed a restored table since.
         if not present.issuperset(tables.kept):
             raise restored.refusal(session)
-        # Only GTIDs can show that a client has written to the server since.
+        # Only GTIDs can show that a client has written to the server since. A replay by position, `at`, has none.
         if start.at is None:
             self._server.refuse_own_writes(self._end)
         return DataChoice(None, start, tables)
@@ -236,6 +248,7 @@ class DataChooser:
     def _resumed_tables(self, dump: SqlDump, tables: TableSelection) -> ReplayStart | None:
         """Return where the replay continues if an earlier run has loaded these tables from this dump; else None."""
         journal = self._server.journal
+        # There was no earlier run, or it was interrupted during its load.
         if journal is None or journal.phase is Phase.LOADING:
             return None
         if journal.backup != dump.name or journal.tables != tables.key:
@@ -257,8 +270,10 @@ class DataChooser:
         if wanted == NO_BACKUP:
             raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
         earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
+        # An earlier run with --table has finished its load. Its replay can continue only if the same dump is chosen.
         if self._request.tables and journal is not None and journal.phase is not Phase.LOADING:
             earlier = journal.backup
+        # `earlier` is no id if it is '' or the name of a dump file. A clone has no loaded tables that could be kept.
         if wanted is None and is_backup_id(earlier) and not self._server.find_clone(earlier):
             with suppress(OperationError):  # it is gone, or does not fit this target
                 return self._find_backup(earlier, skipped)
@@ -283,6 +298,7 @@ class DataChooser:
             offers_files=request.onward is None,
         )
         needs_some_tables = bool(request.tables) or request.onward is not None
+        # Any other value of --backup names a dump file.
         is_from_archive = wanted is None or is_backup_id(wanted)
         if needs_some_tables and is_from_archive:
             try:

@@ -75,8 +75,10 @@ def choose_dump(
 
     def check_origin(backup: Backup) -> None:
         """Refuse a backup of a replica that differs from the source, or only warn if the user has named it."""
+        # The backup is of the source, or its manifest does not identify its server.
         if not is_of_replica(backup, restore.state):
             return
+        # The cluster's metadata lists the servers in which a comparison has found other rows than in the source.
         if not any(is_of_differing_server(backup, state) for state in (restore.state, newest_state())):
             return
         problem = f"backup {backup.id} is of {backup.server}, which differs from the source, so it may have wrong rows"
@@ -91,6 +93,7 @@ def choose_dump(
             # The unbroken binlogs that follow the backup do not include the target.
             if not any(has_gtid(backup.at_most, gtid) for gtid in skipped):  # otherwise no thawing would help
                 _check_thawed(restore, session, item, backup)
+            # Without a `range`, the backup leads to no target at all: it is damaged, say, or no binlogs follow it.
             raise unusable(item) if item.range is None else _does_not_lead_there(backup)
         try:
             return start_after(item, backup)
@@ -104,6 +107,7 @@ def choose_dump(
         gtids = with_abandoned(backup.at_most, restore.state)
         start = _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
         check_origin(backup)
+        # A dump has exact GTIDs. A clone has two bounds if the server committed while it was taken.
         if backup.at_least == backup.at_most:
             return start
         return _start(restore, with_abandoned(backup.at_least, restore.state), f"backup {item.id}", skipped)
@@ -113,9 +117,11 @@ def choose_dump(
         # The command is ``binlogs undo``.
         if_none = "the archive has no backup from before the mistake that its binlogs continue"
     elif not restore.state.metadata.by_position:
+        # Both alternatives need GTIDs, so they are advised only if the source had those at the target.
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
     target_time = None  # in Unix seconds; None for the end of the archive
     if restore.end is not None:
+        # The user's time can be long after the last commit. A target that is a GTID or a position has no timestamp.
         target_time = max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, target_time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
@@ -132,8 +138,10 @@ def _from_file(
             advice=Message("Use a backup that ", suggest("backup create"), " took"),
         )
     file = DumpFile.inspect(Path(name), session.dialect.flavor, session.tick)
-    # The version is empty if the file lacks the database mysql, or does not name its server's version.
-    if () < file.version < (8,):  # an older server may well load a later one's file
+    # The system tables of MySQL 5.7 would break the accounts of a later server. A later file is not checked, because an
+    # older server may well load it. The version is empty if the file lacks the database mysql, or does not name its
+    # server's version.
+    if () < file.version < (8,):
         check_series(session, name, file.version, Reason.BACKUP)
     start = _start(restore, file.gtids, name, skipped)
     _check_contents(session, file, accept_partial=accept_partial)
@@ -143,8 +151,10 @@ def _from_file(
 
 def _check_thawed(restore: Restore, session: DbaSession, item: ListedBackup, backup: Backup) -> None:
     """Raise ColdBinlogsError if cold binlogs may be all that separates a backup from the target."""
+    # No read has met an object in cold storage, or the backup is unusable whatever is thawed.
     if not has_met_cold(restore.catalog.bucket) or item.state in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
         return
+    # The backup is of the other kind of server, MySQL or MariaDB, or has transactions that the target lacks.
     if backup.flavor is not restore.state.flavor or compare(backup.at_most, restore.state).errant():
         return
     survey = ColdSurvey(restore.catalog, session.tick)
@@ -161,7 +171,11 @@ def _newest_state(restore: Restore) -> LogState:
 
 
 def _check_manifest(restore: Restore, backup: Backup) -> None:
-    """Refuse a backup that cannot lead to the target, whatever binlogs the archive has."""
+    """Refuse a backup that cannot lead to the target, whatever binlogs the archive has.
+
+    A backup has an `anchor`, a binlog position, if its GTIDs do not say what it has. Its `history` is the id of the
+    first binlog file after the last reset of the log at its time, as `reset_file` is at the target.
+    """
     state = restore.state
     if backup.anchor is None and state.metadata.by_position:
         raise OperationError(f"backup {backup.id} has only GTIDs, and the source had none at the target", Reason.BACKUP)
@@ -175,6 +189,7 @@ def _check_manifest(restore: Restore, backup: Backup) -> None:
         )
     if restore.end is None:  # no backup is too new for the end of the archive
         return
+    # The backup is from after the target: by a later reset of the log, by its GTIDs, or by its position.
     if (
         backup.history > state.metadata.reset_file
         or compare(backup.at_most, state).errant()
@@ -190,7 +205,11 @@ def _does_not_lead_there(backup: Backup) -> OperationError:
 
 
 def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool) -> None:
-    """Refuse a partial dump, whose GTIDs claim all of its server's data, and warn of one that may be partial."""
+    """Refuse a partial dump, whose GTIDs claim all of its server's data, and warn of one that may be partial.
+
+    `file.partial` is a phrase that says what the dump lacks, or ''. `omitted_options` are those of --routines and
+    --events that it shows no sign of. `accept_partial` is ``--accept-differences``.
+    """
     if file.partial and not accept_partial:
         raise OperationError(
             f"{file.path} is a partial dump: it {file.partial}. The server would have all of the source's GTIDs, but "

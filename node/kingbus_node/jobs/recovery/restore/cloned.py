@@ -45,6 +45,7 @@ class CloneNote:
     @classmethod
     def read(cls, session: DbaSession) -> Self | None:
         """Return the note that an earlier run has left, if any. Also raises OperationError."""
+        # The server has no mark, or that of another command which clones, such as ``replicas add``.
         if journal.restart_mark(session) is not journal.Command.RESTORE:
             return None
         try:

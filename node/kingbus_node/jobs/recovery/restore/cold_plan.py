@@ -35,12 +35,16 @@ class ColdCheck:
         self._survey = ColdSurvey(restore.catalog, session.tick)
 
     def require_readable(self, dump: SqlDump | StoredClone | None, start: ReplayStart) -> None:
-        """Ask for every object of a load and a replay. A dry run does that only once it has seen a cold one."""
+        """Raise ThawNeededError if a load and its replay need objects in cold storage.
+
+        That takes a request for each object, so a dry run checks only if one of its reads has met a cold one.
+        """
         if self._session.observer.dry_run and not has_met_cold(self._restore.catalog.bucket):
             return
         parts: Iterable[str] = ()
         # There is no dump if nothing is loaded. A user's dump file has no `backup` in the archive.
         if dump is not None and dump.backup is not None:
+            # For some tables of a dump, only the parts with their byte `ranges` are read. A clone is read whole.
             parts = part_names(dump.backup, dump.ranges if isinstance(dump, SqlDump) else None)
         binlogs = self._survey.binlogs(start.file.start_index, self._restore.last)
         self._survey.require_readable(chain(parts, binlogs, self._request.also_reads))
@@ -56,18 +60,25 @@ class ColdCheck:
             raise
 
     def _explain(self, error: Exception) -> None:
-        """Raise ThawNeededError if cold objects have caused `error`. It names all that can be known at this point."""
+        """Raise ThawNeededError if cold objects have caused `error`. It names all that can be known at this point.
+
+        `cause` is the read of a cold object that has led to the error, if any. A NoBinlogsError says that the readable
+        binlogs do not reach back to a copy, which may be because older ones are cold. If nothing proves to be cold,
+        this returns, and the caller raises `error` itself.
+        """
         survey = self._survey
         last = self._restore.last
         cause = cold_cause(error)
         if isinstance(error, ColdBackupError):  # the backup that would be chosen, or its binlogs
             require_thawed(survey, error.backup_id, last)
         elif self.chosen is not None and (cause is not None or isinstance(error, NoBinlogsError)):
+            # The backup and the start were chosen before the failure, so all of their objects can be named.
             self.require_readable(*self.chosen)
         elif isinstance(error, NoBinlogsError):  # no start is known yet, only the position of a copy
             is_later = partial(is_beyond, error.position, self._restore.state.metadata.reset_file)
             survey.require_readable(survey.binlogs(survey.file_start(is_later, 1, last), last))
-        elif cause is not None and self._request.skip:  # the search for those transactions precedes the backup's
+        elif cause is not None and self._request.skip:
+            # The transactions of --skip-gtid are looked up before a backup is chosen, so that has to be guessed.
             ColdTarget(survey, self._restore.target, self._request).require_thawed(error)
         if cause is not None:
             survey.require_readable([cause.name])

@@ -57,6 +57,7 @@ def open_restore(
         # The search gives up among many cold objects, even if all of them follow the target.
         return Restore(catalog, directory, cache, target, search_until=cold.last)
     except StoreError as error:
+        # Cold objects still hide the target, so name all that the restore is likely to need.
         if cold_cause(error) is not None:
             cold.require_thawed(error)
         raise
@@ -78,6 +79,7 @@ class ColdTarget:
         self._end = survey.catalog.newest_start()  # the first entry of the archive's newest object
         self._first, limit = self._likely_entries()
         self._before, after = survey.neighbours(self._is_later, self._first, limit)
+        # `after` is the nearest readable object that begins after the target. There is none if all those are cold.
         self.last = limit if after is None else after.last
 
     def require_thawed(self, failure: Exception) -> None:
@@ -100,8 +102,11 @@ class ColdTarget:
             survey.require_readable([cause.name])
 
     def _likely_entries(self) -> tuple[int, int]:
-        """Return the entries between which the backups place the target. A manifest may say where the archive was at
-        its time. Uploads and replicas lag, so this goes by the second backup on each side.
+        """Return the entries between which the backups place the target.
+
+        A backup that had transactions which were not archived yet records the archive's next entry in `ahead_from`.
+        Other backups have 0 there. Uploads and replicas lag, so this goes by the second backup on each side of the
+        target, or if there is none, by that end of the archive.
         """
         placed = [backup for backup in self._backups if backup.ahead_from]
         earlier = [backup.ahead_from for backup in placed if _precedes(backup, self._target)]
@@ -114,32 +119,41 @@ class ColdTarget:
         return first, last
 
     def _is_seen(self, index: int, *, later: bool) -> bool:
-        """Return whether an entry's object is readable, and begins on this side of the target."""
+        """Return whether an entry's object is readable, and begins after the target if `later`, or else before it."""
         obj = self._survey.catalog.readable(index)
         return obj is not None and self._is_later(LogState.from_json(obj.snapshot)) == later
 
     def _likely_backup(self) -> Backup | None:
         """Return the backup that the planner will probably choose once the target is readable, if there is one."""
         choices = self._choices
+        # The user has named a backup. It is not listed if its manifest is missing, unreadable or of another archive.
         if choices.backup is not None:
             return next((backup for backup in self._backups if backup.id == choices.backup), None)
         fitting = [backup for backup in self._backups if self._fits(backup)]
         dumps = [backup for backup in fitting if backup.kind is BackupKind.DUMP]
+        # With --table, the planner prefers a dump to a clone, which has no single tables.
         if dumps and (choices.tables or not choices.takes_clones):
             return dumps[-1]
         return fitting[-1] if fitting else None
 
     def _fits(self, backup: Backup) -> bool:
         """Return whether a backup can be loaded, lacks the transactions to skip, and seems to precede the target."""
+        # A COMMAND backup is the output of the user's own tool, which Kingbus cannot load.
         if backup.kind is BackupKind.COMMAND or _has_any(backup.at_most, self._choices.skip):
             return False
         if (precedes := _precedes(backup, self._target)) is not None:
             return precedes
+        # The target is a position, and the backup has none. So compare its time with that of the nearest readable
+        # object before the target.
         return self._before is not None and backup.finished <= LogState.from_json(self._before.snapshot).timestamp
 
 
 def _follows(target: RestoreTarget, state: LogState) -> bool:
-    """Return whether the log at `state` has all that the search for a target reads."""
+    """Return whether the log at `state` has all that the search for a target reads.
+
+    A target is a time, a position or a GTID. With none of them it is the archive's end, which no state follows. A state
+    has neither a position nor GTIDs before the log's first binlog file.
+    """
     if target.timestamp is not None:
         return state.timestamp * _SECOND > target.timestamp
     if target.position is not None:
@@ -151,10 +165,13 @@ def _follows(target: RestoreTarget, state: LogState) -> bool:
 def _precedes(backup: Backup, target: RestoreTarget) -> bool | None:
     """Return whether a backup is from before a target; None if its manifest does not tell."""
     if target.timestamp is not None:
+        # A dump has its snapshot at its start, whereas another backup may have commits up to its end.
         taken = backup.started if backup.kind is BackupKind.DUMP else backup.finished
         return taken * _SECOND <= target.timestamp
     if target.position is not None:
+        # Only a backup whose GTIDs do not say what it has records a binlog position, its `anchor`.
         return None if backup.anchor is None else target.position.reaches(backup.anchor.position)
+    # Without a GTID, the target is the archive's end, and every backup counts as earlier.
     return not (target.gtid and _has_any(backup.at_most, [target.gtid]))
 
 

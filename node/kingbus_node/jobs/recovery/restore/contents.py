@@ -42,6 +42,7 @@ def classify_contents(
             return ServerContents.BACKUP_BY_POSITION
         if is_empty:
             return ServerContents.EMPTY
+        # The journal names no backup if the earlier run has replayed on the user's own data.
         if journal is not None and journal.backup:
             # The journal has a file's name without its directory.
             is_wanted = wanted is None or wanted.rpartition("/")[2] == journal.backup

@@ -54,7 +54,8 @@ class Destination:
         self.identity = ServerIdentity.of(self.variables)
         self.journal = RestoreJournal.read(session, Command.RESTORE)
         if self.journal is not None and self.journal.server_id not in ("", self.variables["server_id"]):
-            # It has restarted, and so has its own settings again.
+            # An earlier run gave the server a temporary server_id, and it has another now. So it has restarted, and has
+            # its own settings again. The journal has '' if that run has changed the settings back itself.
             self.journal = replace(self.journal, server_id="", settings={}, filters={})
         self.clone_note = clone_note or CloneNote.read(session)
         if self.clone_note is not None:
@@ -72,6 +73,7 @@ class Destination:
         if self.journal is not None:
             journal.server_id = self.journal.server_id
             journal.settings = self.journal.settings | journal.settings
+        # Otherwise the clone has not finished, or a client has written since, and the phase stays LOADING.
         if self.is_clone_of(note.backup):
             journal.phase = Phase.LOADED
             journal.start = str(self.position())
@@ -83,6 +85,7 @@ class Destination:
         try:
             backup = BackupStore(catalog.bucket, catalog.keys).get(backup_id)
         except (NoObjectError, ColdObjectError, ObjectError):
+            # The id is that of no backup, as for a dump file, or the manifest is in cold storage or damaged.
             return None
         return backup if backup.kind is BackupKind.CLONE else None
 
@@ -98,6 +101,7 @@ class Destination:
         empty. If both have GTIDs and the binlog is ahead, the server is refused.
         """
         if self.clone_note is not None:
+            # A new clone does not yet count the GTIDs that a forced source switch gave up, which must not be replayed.
             return with_abandoned(read_position(self._session), self._restore.state)
         if not self._session.dialect.has_separate_position:
             # MySQL has only gtid_executed.
@@ -116,8 +120,12 @@ class Destination:
         return logged  # a copy of a source's files
 
     def foreign_data(self, next_backup: str) -> list[TableName]:
-        """Return the objects that somebody else has created since an earlier run loaded a backup."""
-        if self.journal is None or not self.journal.backup or self.clone_note is not None:  # a new clone is read-only
+        """Return the objects that somebody else has created since an earlier run loaded a backup.
+
+        `next_backup` is the name of the backup that this run would load, or ''.
+        """
+        # There was no earlier run, or it has replayed on the user's own data, or its clone is still read-only.
+        if self.journal is None or not self.journal.backup or self.clone_note is not None:
             return []
         return find_foreign_data(self._restore, self._session, self.journal, next_backup)
 
@@ -128,7 +136,11 @@ class Destination:
         refuse_if_in_use(self._session, self.variables, self._request.managed, allowed)
 
     def refuse_source(self, end: ExecutedSet) -> None:
-        """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
+        """Refuse a server that has the identity of one of the archive's sources, even if no replica reads from it.
+
+        A MariaDB server counts as a source if the target has GTIDs with its server_id, and its own binlog has such
+        GTIDs that it has not replicated. A server with the journal of an earlier run has passed that check before.
+        """
         session = self._session
         own = self.identity.name
         # MySQL's GTIDs name their server by server_uuid, and MariaDB's by server_id.
@@ -161,6 +173,7 @@ class Destination:
         else:
             own = position.written_by(self.identity.name)
         found = str(own)
+        # With gtid_mode=OFF, a client's writes get no GTID, so only the server's binlog shows them.
         if not own and position and (binlog := anonymous_binlog(session)):
             found = f"they are in {binlog}, without GTIDs"  # as after a restore that has put gtid_mode back to OFF
         if not found:
@@ -196,12 +209,14 @@ class Destination:
                     Reason.NOT_EMPTY,
                 )
         elif not journal.spare:
+            # The journal is that of a real restore, whose data somebody may need.
             raise OperationError(
                 Message(suggest("restore --into"), f" has not finished on {self._name}"),
                 Reason.UNFINISHED,
                 advice="Use another server",
             )
         elif self._request.backup == NO_BACKUP:
+            # ``restore --into --backup none`` would replay on a scratch server's data, which is never reused.
             raise OperationError(
                 Message(f"{self._name} has only what ", suggest("backup verify"), " has left"),
                 Reason.BACKUP,
@@ -214,7 +229,8 @@ class Destination:
         """Refuse ``--table`` on a server with another kind of unfinished restore, or with writes since its load."""
         if self.journal is None:
             return
-        if not self.journal.tables:  # its accounts may be half replaced
+        # The earlier run has restored the whole server, whose accounts may therefore be half replaced.
+        if not self.journal.tables:
             command = suggest("backup verify") if self.journal.spare else "an unfinished restore of the whole server"
             raise OperationError(
                 Message(f"{self._name} has what ", command, " has left"),
@@ -224,7 +240,7 @@ class Destination:
         self.refuse_writes_since_load(end)
 
     def refuse_partial_backup(self) -> None:
-        """Refuse to replay on half a backup."""
+        """Refuse ``--backup none`` on a server into which an earlier run has loaded only a part of a backup."""
         assert self.journal is not None
         if self._request.backup == NO_BACKUP:
             raise OperationError(

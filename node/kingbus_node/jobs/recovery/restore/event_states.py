@@ -50,6 +50,7 @@ class _Events:
         verb, kind, replaces, _ = read_kind(tokens)
         if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
         tokens.skip("EXISTS")
+        # DROP DATABASE, and MariaDB's CREATE OR REPLACE DATABASE, delete the database's events too.
         if kind in ("DATABASE", "SCHEMA") and (verb == "DROP" or replaces):
             schema = tokens.identifier()
             self.states = {key: state for key, state in self.states.items() if key[0] != schema}
@@ -87,5 +88,6 @@ def _after_options(tokens: Tokens, key: EventKey, state: bool | None) -> tuple[E
         elif word == "ENABLE":
             state = True
         elif word == "DISABLE":
-            state = None if tokens.skip("ON") else False  # DISABLE ON SLAVE is the status that it has anyway
+            # DISABLE ON SLAVE gives the status that a replica gives to every replicated event, so it tells nothing.
+            state = None if tokens.skip("ON") else False
     return key, state

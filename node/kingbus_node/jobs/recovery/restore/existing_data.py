@@ -39,7 +39,9 @@ class ExistingData:
         """
         start = self._start_by_gtid(skipped)
         wanted = self._request.backup or NO_BACKUP
-        # On a server that ignores persisted settings, a run that is killed during the restart leaves only the clone.
+        # The user has named a backup, which cannot be loaded over this data. That is no mistake if the server is at the
+        # target already, as when a finished command is repeated, or if it has just that clone: on a server that ignores
+        # persisted settings, a run that is killed during the clone's restart leaves no journal.
         if wanted != NO_BACKUP and not has_reached(start.position, end) and not self._server.is_clone_of(wanted):
             raise OperationError(
                 f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
@@ -56,7 +58,8 @@ class ExistingData:
         restore = self._restore
         history = check_archive_history(restore.catalog, restore.state, session.login, session.address)
         if (history is History.PROVEN and position) or has_reached(position, end):
-            # The data is proven to be from this archive's source, or there is nothing to replay on it.
+            # The data is proven to be from this archive's source, or there is nothing to replay on it. A server without
+            # any GTID has nothing that could be compared, so its proof does not count.
             return
         if users := read_application_users(session):
             raise OperationError(
@@ -66,7 +69,10 @@ class ExistingData:
             )
 
     def resumed_by_gtid(self, skipped: list[str]) -> ReplayStart | None:
-        """Return where an unfinished replay continues, or None if it has to start over, as for an earlier target."""
+        """Return where an unfinished replay continues, or None if the backup has to be loaded again.
+
+        That is so after any refusal of `_start_by_gtid`, as when the user has changed to an earlier target.
+        """
         try:
             return self._start_by_gtid(skipped)
         except OperationError:
@@ -95,7 +101,7 @@ class ExistingData:
         start = find_replay_start(self._restore, position, self._name, skipped)
         self._refuse_other_skips(skipped, position, start)
         self._refuse_event_runs()
-        # The journal lacks the replay's server_id if the server has restarted, and so has its own again.
+        # A replay runs under a temporary server_id. `Destination` clears it in the journal if the server has restarted.
         if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
             self._refuse_after_restart(journal, start)
         return start
@@ -116,6 +122,8 @@ class ExistingData:
         by_unfinished_run = set(journal.skipped if journal else ())
         by_finished_runs = skipped_earlier(self._session) - by_unfinished_run  # the user need not repeat these
         for gtid in sorted(by_unfinished_run.symmetric_difference(skipped) - by_finished_runs):
+            # The two runs disagree on this GTID. That matters only if it is part of the restore, and the server is past
+            # it.
             precedes_target = has_gtid(self._restore.state.executed or position, gtid)
             if precedes_target and has_passed(self._restore, start.position, gtid):
                 has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"

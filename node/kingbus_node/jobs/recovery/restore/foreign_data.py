@@ -46,7 +46,8 @@ def find_foreign_data(
         return []
     foreign = inventory.find_foreign(session)
     if inventory.objects is None and journal.phase is not Phase.LOADING and set(foreign).difference(inventory.foreign):
-        # The run was killed during its replay, which may have created databases.
+        # An inventory without `objects` lists only databases, as when the run was killed during its replay. The server
+        # has objects outside them that were not known to be foreign, but the replay may have created those databases.
         databases = [*inventory.databases, *_created_databases(restore, session, journal)]
         return replace(inventory, databases=databases).find_foreign(session)
     return foreign
@@ -63,7 +64,11 @@ def _inventory_of_backup(restore: Restore, backup_id: str) -> Inventory | None:
 
 
 def _created_databases(restore: Restore, session: DbaSession, journal: RestoreJournal) -> Iterator[str]:
-    """Yield the databases that the source has created since the backup. The killed run may have had a later target."""
+    """Yield the databases that the source has created since the backup. The killed run may have had a later target.
+
+    So the log is read up to the archive's end, or if that is out of reach from the backup, up to this run's target. If
+    no log can be built up to the archive's end, nothing is yielded. A statement that cannot be parsed is passed over.
+    """
     with (
         suppress(RestoreError),
         tempfile.TemporaryDirectory(prefix="kingbus-restore-") as directory,
@@ -75,6 +80,7 @@ def _created_databases(restore: Restore, session: DbaSession, journal: RestoreJo
             try:
                 first = find_replay_start(log, position, "the backup", journal.skipped, at).file.start_index
             except OperationError as error:
+                # Unless the user has stopped the command, the error says that this log does not continue the backup.
                 if error.reason is Reason.INTERRUPTED:
                     raise
                 continue

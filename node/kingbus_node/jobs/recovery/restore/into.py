@@ -109,7 +109,7 @@ class RestoreInto:
         at_target: Callable[[], None] | None = None,
     ) -> list[Text]:
         """Take the server to the target, and return notes for the user. `at_target` is called once it is there, while
-        it still has the settings of the replay.
+        it still has the settings of the replay. ``backup verify`` and ``binlogs undo`` compare rows at that point.
         """
         serving = _Serving(serve, listen, directory)
         match plan:
@@ -160,8 +160,9 @@ class RestoreInto:
     def advance(
         self, plan: RestorePlan, later: Restore, serve: ServeSettings, listen: Address | None, directory: Path
     ) -> None:
-        """Replay from the present target to a `later` one. Call this only from `at_target`, for a request with
-        `onward`.
+        """Replay from the present target to a `later` one, as ``binlogs undo`` does on its scratch server.
+
+        Call this only from `at_target`, for a request with `onward`.
         """
         session = self._session
         name = str(session.address)
@@ -191,6 +192,8 @@ class RestoreInto:
         skipped = skipped_earlier(session)
         with restore.open_reader() as reader:  # find the log entries in which those transactions end and begin
             ends = (reader.first_entry_where(partial(has_gtid, gtid=gtid)) for gtid in skipped)
+            # No end is found for a transaction outside the served log, which may be one from a much earlier restore.
+            # `open_index` is the first entry of one that spans several.
             starts = [reader.state_after(end - 1).open_index or end for end in ends if end]
         events = restore.events_from(min(starts), session.tick) if starts else ()
         try:
@@ -207,7 +210,8 @@ class RestoreInto:
         """Check that the backup is readable before it replaces the data of an unfinished restore."""
         session = self._session
         earlier = plan.preparation.journal
-        # A server without a journal is empty, and nobody needs the data of a spare server.
+        # A server without a journal is empty. A spare is the scratch server of ``backup verify`` or ``binlogs undo``,
+        # whose data nobody needs.
         if earlier is None or earlier.spare:
             return
         with outlasting_outages(self._restore.catalog.bucket, session.tick):
@@ -233,8 +237,9 @@ class RestoreInto:
         """
         session = self._session
         preparation = plan.preparation
+        # An earlier run has chosen other tables. Clear the report on its load, which would pass for this run's.
         if preparation.journal is not None and preparation.journal.tables != record.tables:
-            FillReport().save(session)  # the same backup's other tables must not pass for a finished load
+            FillReport().save(session)
         has_inventory = False  # by which a later run tells the restore's objects from other clients'
         try:
             change_settings(session, record, preparation.settings)
@@ -244,6 +249,7 @@ class RestoreInto:
         except BaseException:
             with contextlib.suppress(ServerError):  # the next run will do it
                 self._channel.stop()
+                # The replay has stopped, so its objects can be listed. A load keeps the inventory by itself.
                 if has_inventory and record.phase is Phase.REPLAYING:
                     record_objects(session)
                 self._change_back_unless_needed(record)
@@ -251,7 +257,8 @@ class RestoreInto:
 
     def _change_back_unless_needed(self, record: RestoreJournal) -> None:
         """Undo the settings of a failed run, unless the next run needs its channel. A spare is never continued."""
-        # Without GTIDs, the channel alone knows how far the server has come.
+        # Without GTIDs, the channel alone knows how far the server has come. It also holds the temporary tables of
+        # replayed statements, which later statements may need.
         knows_position = resume_position(self._session, self._channel, record) is not None
         if record.spare or not (knows_position or self._channel.has_temporary_tables()):
             self._change_back(record, finished=False)
@@ -272,6 +279,7 @@ class RestoreInto:
                 with contextlib.suppress(ServerError):  # the next run will do it
                     session.run(*journal.create(session), record.statement(), _remembering(own))
                     note.remove(session)
+                    # The journal is deleted if this was the first run, and the server is still empty.
                     is_as_before = plan.preparation.journal is None and is_empty(session)
                     self._change_back(record, finished=is_as_before)
             raise
@@ -318,6 +326,7 @@ class RestoreInto:
             # The start includes the GTIDs that a forced source switch gave up, which must not be replayed.
             if abandoned := GtidSet.parse(record.start).beyond(read_position(session)):
                 session.run(f"SET GLOBAL {session.dialect.position_variable} = '+{abandoned}'")
+        # `own` is None if an earlier run has made the clone. Only that run knew the accounts and plugins.
         if own is not None:
             session.run(_remembering(own))
             put_back(session, own, report)
@@ -330,6 +339,7 @@ class RestoreInto:
         """Raise OperationError unless the journal of the restarted server says that it has just the backup's data."""
         if record is not None and record.phase is Phase.LOADED:
             return
+        # If the GTIDs fit, then the clone was not recognized because its manifest can no longer be read.
         problem = bounds_problem(stored.backup, self._session, self._restore.state) or f"backup {stored.name} is gone"
         raise OperationError(problem, Reason.POSITION, advice="Then run this again")
 
@@ -383,10 +393,11 @@ class RestoreInto:
         filters = self._channel.filters()
         if not filters:
             return
-        record.fragile = True
+        record.fragile = True  # a restart would bring the filters back, so the next run must not trust the replay
         if self._session.dialect.has_channel_filters:  # only our channel's are lifted, and it is deleted at the end
             record.filters = {}
         else:
+            # MySQL 5.7 has only global filters. Where an earlier run has recorded a value, that is the original.
             record.filters = filters | record.filters
         self._session.run(record.statement())
         self._channel.set_filters(dict.fromkeys(filters, ""))
@@ -431,6 +442,7 @@ class RestoreInto:
         session = self._session
         state = self._restore.state
         position = read_position(session)
+        # On MariaDB, a client's writes show only in the server's own binlog, and not in its position.
         beyond = compare(position, state).errant() or compare(read_gtids(session).executed, state).errant()
         if beyond or not has_reached(position, plan.replay.end):
             raise OperationError(
@@ -446,6 +458,7 @@ class RestoreInto:
         if plan.tables is None or plan.request.spare:
             return []
         RestoredTables(plan.tables.patterns, str(plan.replay.target), plan.replay.skipped).save(self._session)
+        # `added` are the tables that the user has not chosen, but that the replay has needed.
         if plan.tables.added and prepared_xa(self._session):
             return [
                 "The tables that only the replay has needed are kept, because an XA transaction may have locked them."
@@ -454,7 +467,10 @@ class RestoreInto:
         return []
 
     def _change_back(self, record: RestoreJournal, *, finished: bool) -> None:
-        """Delete the channel and restore the settings. If `finished`, delete the journal too."""
+        """Delete the channel and restore the settings. If `finished`, delete the journal too.
+
+        Otherwise the journal stays for the next run. It then says that there is no channel and nothing to change back.
+        """
         session = self._session
         self._channel.remove()
         self._channel.set_filters(record.filters)
@@ -465,7 +481,8 @@ class RestoreInto:
             phase = Phase.LOADED if was_replaying else record.phase
             left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)
             update_journal = left.statement()
-        # After half a load, a flush could lock everybody out.
+        # The grant tables are reloaded only if a whole server was loaded and replayed. A restore of some tables keeps
+        # the server's accounts, and after half a load, a flush could lock everybody out.
         flush = [FLUSH_PRIVILEGES] if was_replaying and not record.tables else []
         change_back(session, record.settings, update_journal, *flush)
 
@@ -479,6 +496,7 @@ def _next_journal(plan: ChangingPlan) -> RestoreJournal:
     """Return the journal with which this run begins. It keeps the original settings that an earlier run recorded."""
     start = str(plan.start.position)
     preparation = plan.preparation
+    # A first run has no journal yet. Unless it loads a backup, it begins with the data that the server has.
     record = preparation.journal or RestoreJournal(Phase.LOADED, start=start)
     if plan.dump is not None:  # the data is replaced, so an earlier run's progress no longer counts
         record = replace(

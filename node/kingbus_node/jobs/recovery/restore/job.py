@@ -103,6 +103,7 @@ def restore_server(
         plan = into.plan(choices)
         show_plan(plan, restore)
         if context.dry_run:
+            # Only a restore with --table has notes before it has run: on foreign keys to tables that it leaves out.
             return RestoreResult(plan, [] if plan.tables is None else [*plan.tables.notes()])
         try:
             try:
@@ -177,7 +178,8 @@ def await_target(
         context.observer.check_interrupt(seconds)
 
     patience = upload_wait(context.archive_config.archive)
-    if target.timestamp is not None:  # what was committed by then is archived by now, if it ever will be
+    # The wait counts from the target time. After that, what was committed by then is archived, if it ever will be.
+    if target.timestamp is not None:
         age = time.time() - target.timestamp / 1e6
         patience -= max(0.0, age)
     missing = NotArchivedError("the target is not archived yet")
@@ -191,7 +193,8 @@ def await_target(
 
 def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
     """Return the restore, unless commits before its target time may be missing from the archive."""
-    if target.timestamp is None or restore.end is not None:  # the latter: the archive has a commit after the target
+    # Only a time can be found in an archive that ends before it. `end` is set if the archive has a later commit.
+    if target.timestamp is None or restore.end is not None:
         return restore
     if restore.state.timestamp * 1_000_000 > target.timestamp:  # it has another event after the target
         return restore

@@ -113,7 +113,11 @@ class _Search:
         rows.execute("CREATE TABLE changed (tab, key, columns, earlier, gtid, shown, PRIMARY KEY (tab, key))")
 
     def take(self, event: LoggedEvent) -> None:
-        """Take account of the log's next event."""
+        """Take account of the log's next event: a table map, a statement, or rows.
+
+        Rows count only if their table is restored, which with ``--table`` not all are. Those of a replayed transaction
+        matter only in a table that a skipped one has changed, or may have changed.
+        """
         if event.transaction is not self._transaction:
             self._transaction = event.transaction
             self._maps.clear()
@@ -152,7 +156,7 @@ class _Search:
         """Take account of DDL, or of a change in statement format."""
         if gtid in self._skipped:
             self._take_skipped_statement(statement)
-        elif self._tables:
+        elif self._tables:  # otherwise no skipped transaction has changed a known table yet
             self._take_later_statement(statement)
 
     def _take_skipped_statement(self, statement: Statement) -> None:
@@ -180,6 +184,7 @@ class _Search:
                 self._rows.execute("DELETE FROM changed WHERE tab = ?", (self._tables[name].number,))
                 self._tables[name].is_traced = True
                 self._unknown.pop(name, None)
+        # An ALTER TABLE names several tables if it renames one, or exchanges or converts a partition.
         elif verb in ("RENAME", "ALTER") and len(names) > 1:  # its rows may now be under any of these names
             for name in names:
                 self._table(name).is_traced = False
@@ -190,10 +195,11 @@ class _Search:
         if ROW_EVENTS[event.type] is ChangeKind.DELETE:
             return
         table = self._table(mapped.name)
-        if table.types is None:
+        if table.types is None:  # this is the first skipped row event of the table
             table.types = _types(mapped)
             table.key = _key_columns(table.definition, len(mapped.columns))
-        # The replay would stop at a change to a row that was not inserted, unless it finds an equal row instead.
+        # With a unique key, the replay would have stopped at any later change to a row whose insert was skipped.
+        # Without one, it may have found an equal row instead, so the inserted rows have to be followed.
         if ROW_EVENTS[event.type] is ChangeKind.INSERT and _has_key(table.definition):
             return
         if table.types != _types(mapped):
@@ -223,8 +229,10 @@ class _Search:
         table = self._tables[mapped.name]
         kind = ROW_EVENTS[event.type]
         gtid = event.transaction.gtid
+        # A skipped ALTER TABLE has left the table with other columns than the event has. A replica assigns values by
+        # their position, so they may have gone into the wrong columns.
         if table.is_altered and kind is not ChangeKind.DELETE and not _fits(mapped, table.definition):
-            self._unknown.setdefault(mapped.name, gtid)  # a replica assigns values by their position
+            self._unknown.setdefault(mapped.name, gtid)
         if kind is ChangeKind.INSERT:
             return
         if not table.is_traced or table.types not in (None, _types(mapped)):
@@ -244,12 +252,15 @@ class _Search:
         if old_key is None and after:  # the event does not identify the row
             self._unknown.setdefault(mapped.name, gtid)
         found = self._pop(table, old_key)
-        if found is None or not after:  # a deleted row keeps nothing
+        # No skipped transaction has changed this row, or this one deletes it.
+        if found is None or not after:
             return
         columns = json.loads(found.columns)
         if found.earlier is not None and _digest(after, columns) == found.earlier:
             return  # this transaction has restored the earlier values
         now = {**before, **after}
+        # The row keeps the mistake once an update writes a changed column. With a minimal row image, an update may
+        # write none of them. A row that is already noted only has its key brought up to date.
         if found.gtid is not None or not after.keys().isdisjoint(columns):
             found = found._replace(gtid=found.gtid or gtid, shown=_describe_key(mapped, table, now))
         self._put(table, _digest(now, table.key), found)
@@ -278,11 +289,16 @@ def _fits(mapped: TableMap, definition: TableDefinition | None) -> bool:
 
 
 def _has_key(definition: TableDefinition | None) -> bool:
+    """Return whether the table still exists, and has a usable unique key without NULLs."""
     return definition is not None and any(index.finds_rows for index in definition.unique_indexes)
 
 
 def _key_columns(definition: TableDefinition | None, width: int) -> list[int]:
-    """Return the positions of the columns that identify a row: those of a unique key, or else all."""
+    """Return the positions of the columns that identify a row: those of a unique key, or else all.
+
+    `definition` is None if the table is gone at the target. `width` is the number of columns in the row events, so a
+    key on a column that was added later does not count.
+    """
     if definition is not None:
         names = [column.name.lower() for column in definition.columns[:width]]
         for index in definition.unique_indexes:
@@ -297,6 +313,7 @@ def _images(row: Row) -> tuple[_Image, _Image]:
 
 
 def _is_same(cell: Cell, other: Cell | None) -> bool:
+    """Return whether a value is known to be unchanged. Of a long one, only the start has been read."""
     return cell == other and cell.size <= _VALUE_BYTES
 
 

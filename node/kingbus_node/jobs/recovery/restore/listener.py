@@ -38,7 +38,11 @@ class Listener:
         listen: Address | None,
         directory: Path,
     ) -> None:
-        """Start serving the log. Raises OSError."""
+        """Start serving the log. Raises OSError.
+
+        `listen` is ``--listen``. By default, a free port is used on the address from which this machine reaches the
+        server. The server is told that address too if `listen` is a wildcard.
+        """
         account = one_time_account(directory, NAME)
         local = session.connection.local_host
         listen = listen or Address(local, 0)
@@ -50,7 +54,8 @@ class Listener:
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
-            supervisor = restore.serve(replace(options, host=local))  # the address is forwarded to this machine
+            # The address is not this machine's own, so it is taken to be forwarded here, as by NAT.
+            supervisor = restore.serve(replace(options, host=local))
         self._address = Address(local if listen.host in _ANY else listen.host, supervisor.address[1])
         self._session = session
         self._channel = ReplicaChannel(session)
@@ -78,7 +83,10 @@ class Listener:
         self._channel.remove()
 
     def check_connecting(self, status: ChannelStatus, waited: float) -> None:
-        """Give up on a server that has tried to connect for long enough."""
+        """Give up on a server that has tried to connect for long enough. `waited` is in seconds.
+
+        After a failed attempt, the channel has an error code. Without one, the server still waits for an answer.
+        """
         code, error = status.receiver_error
         if waited > (_RETRY_TIME if code else _CONNECT_TIMEOUT):
             cause = f"{error} (error {code})" if code else "no answer"

@@ -36,6 +36,7 @@ def replay_warnings(restore: Restore, session: DbaSession, plan: RestorePlan, re
         if backup_position is not None:
             # The replay has gone by binlog position, and not by GTID.
             return not backup_position.reaches(change.end)
+        # A replay by GTID starts after all transactions that have none.
         return bool(change.gtid) and not has_gtid(backup_gtids, change.gtid) and change.gtid not in skipped
 
     try:
@@ -54,6 +55,7 @@ def server_notes(restore: Restore, session: DbaSession, plan: RestorePlan) -> It
         yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
     for gtid in sorted(skipped_earlier(session).union(plan.replay.skipped)):
         yield f"The transaction {gtid} is left out."
+    # ``binlogs undo`` also restores only some tables, but on a scratch server, which nobody goes on to use.
     if plan.tables is not None and not plan.request.spare:
         yield from plan.tables.notes()
         yield "The server has only some tables, so it is marked: no candidate, no donor and no source of backups."

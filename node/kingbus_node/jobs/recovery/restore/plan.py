@@ -241,5 +241,8 @@ RestorePlan: TypeAlias = ChangingPlan | NothingToDoPlan
 
 
 def is_restored(plan: RestorePlan, table: TableName) -> bool:
-    """Return whether a plan's replay changes a table, or may change one that an incomplete name stands for."""
+    """Return whether a plan's replay changes a table, or may change one that an incomplete name stands for.
+
+    A plan without `tables` restores the whole server. A name has None if a statement does not tell that part of it.
+    """
     return plan.tables is None or None in table or plan.tables.allowed.allows(table)

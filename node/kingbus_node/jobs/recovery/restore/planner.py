@@ -60,7 +60,8 @@ class RestorePlanner:
         self._restore = restore
         self._session = session
         self._request = request
-        self._whole_log = restore if request.onward is None else request.onward.last  # up to the last target
+        # ``binlogs undo`` sets `onward`, because it replays on to later targets. The plan must fit the last of them.
+        self._whole_log = restore if request.onward is None else request.onward.last
         self._name = str(session.address)
         self._server = Destination(restore, session, request, clone_note)
         self._cold = ColdCheck(self._whole_log, session, request)
@@ -136,13 +137,14 @@ class RestorePlanner:
         server = self._server
         is_new_clone = server.clone_note is not None
         allowed = Use(0)
+        # A server has a clone note if a clone has restarted it, and the restore has not gone on since.
         if is_new_clone:  # it has its donor's channels, but has not started them
             channels = ReplicaChannel(self._session).others()
             if not any(channel.receiving or channel.applying for channel in channels):
                 allowed = Use.REPLICA
         server.refuse_if_in_use(allowed)
         server.refuse_source(end)
-        if is_new_clone:
+        if is_new_clone:  # a client may have written to it since its restart
             server.refuse_own_writes(end)
         check_fixed_settings(self._session, server.variables, self._source_variables(), self._restore.state.timestamp)
 
@@ -189,6 +191,7 @@ class RestorePlanner:
         )
 
     def _replay_range(self, start: ReplayStart, end: ExecutedSet, skipped: list[str]) -> ReplayRange:
+        # The position is a binlog file and offset if the source had no GTIDs at the target.
         target = self._restore.state.position or end
         return ReplayRange(start, end, target, skipped, self._system_zone(start, skipped))
 
@@ -220,7 +223,7 @@ class RestorePlanner:
 
     def _check_binlogs(self, plan: RestorePlan) -> None:
         """Refuse a plan whose replay needs a binlog file that cannot be read."""
-        if plan.dump is None:
+        if plan.dump is None:  # nothing is loaded, so a refusal names the server instead of a backup
             check_binlogs(self._restore, plan.start, self._name, self._session.tick)
         # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
         elif not (self._session.observer.dry_run and is_backup_id(plan.dump.name)):

@@ -107,6 +107,7 @@ class Replay(Follower):
 
     def _advice(self, code: int) -> str | None:
         """Return what to do about the replication error with this number, if that is known."""
+        # A transaction that was left out can make a later one fail with any error.
         if self._plan.replay.skipped:
             return _SKIP_ADVICE
         if self._plan.tables is not None and code in _TABLES_ADVICE:

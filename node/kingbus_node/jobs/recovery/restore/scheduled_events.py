@@ -42,7 +42,11 @@ def disable_events(session: DbaSession) -> None:
 def restore_events(
     restore: Restore, session: DbaSession, journal: RestoreJournal, tick: Callable[[], None]
 ) -> Iterator[str]:
-    """Give each event the status that it had at the target. Yield a note for each exception."""
+    """Give each event the status that it had at the target. Yield a note for each exception.
+
+    At this point all events are disabled, by `disable_events` or by replication. An event's state is True if the source
+    had it enabled, False if disabled, and None if that is unknown.
+    """
     states = {(schema, name): state for schema, name, state in journal.events or ()}
     replicated = {(schema, name) for schema, name in journal.replayed_events}
     replicated.update(map(_key, list_events(session, REPLICATED)))
@@ -62,6 +66,7 @@ def restore_events(
             yield f"The event {event.name} was due before the target, so it is left disabled."
             set_enabled(session, event, enabled=False)
         elif state or _key(event) in replicated:
+            # A replicated event that the source had disabled gets the plain status DISABLED, as it had there.
             set_enabled(session, event, enabled=bool(state))
 
 
@@ -82,7 +87,7 @@ def _states_at_target(
     first = find_replay_start(restore, position, "the backup", journal.skipped, at).file
 
     def is_in_backup(change: SchemaChange) -> bool:
-        if at is not None:
+        if at is not None:  # the replay goes by binlog position
             return at.reaches(change.end)
         return not change.gtid or has_gtid(position, change.gtid)  # a replay by GTID starts after all that have none
 
@@ -96,7 +101,8 @@ def _states_at_target(
         changes = schema_changes(reader, first.start_index, tick)
         replayed = (change for change in changes if not is_in_backup(change) and change.gtid not in journal.skipped)
         changed = event_states(replayed, known)
-    # A statement that was not understood must not leave an event with its earlier status.
+    # The replay has touched a `replicated` event, unless it was in that status in the backup already. If `changed`
+    # lacks it, then its statement was not understood, and its earlier status must not be taken for the present one.
     unchanged = {key: state for key, state in known.items() if key not in replicated or before[key] is None}
     return unchanged | changed
 

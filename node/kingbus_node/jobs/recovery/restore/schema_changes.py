@@ -62,6 +62,7 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
             for row, change in _statements(view):
                 if statement_kind(change.text, change.sql_mode).verb in ("CREATE", "ALTER", "DROP"):
                     earlier = int(np.searchsorted(gtids, row))
+                    # The statement's GTID event is the last one before it, which may be in an earlier block.
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
                     end = FilePosition(reader.file(block.file_id).name, view.end_position(row))
                     yield change._replace(gtid=Transaction(event).gtid if event else "", end=end)
@@ -81,6 +82,7 @@ def _statements(view: BlockView) -> Iterator[tuple[int, SchemaChange]]:
         rows[long].tolist(), starts[long].tolist(), fields["schema"][long].tolist(), strict=True
     ):
         event = view.event(row)
+        # Only the event itself shows whether it ends with a checksum. One that the block cuts off has none here.
         checksum = view.is_whole(row) and has_valid_crc(event)
         if event[4] == EventType.QUERY:
             end = len(event) - CHECKSUM_LENGTH if checksum else len(event)

@@ -94,6 +94,7 @@ def _setting_checks(flavor: Flavor, state: LogState) -> Iterator[Check]:
         # The archive has not recorded the source's settings, so there is nothing to compare with.
         return
     values = source.global_values
+    # The value is missing if it was not recorded. Only 0 makes names case-sensitive, so 1 and 2 count as equal.
     if isinstance(names := values.get("lower_case_table_names"), int):
         yield Check(
             f"@@lower_case_table_names {'=' if names else '<>'} 0",
@@ -127,12 +128,15 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
         "NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)",
         f"CONCAT('{_NEWER}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))",
     )
+    # The source once wrote transactions without GTIDs. Only one of the first GTIDs after them proves that a server has
+    # those.
     if later := state.metadata.gtids_after_anonymous:
         yield Check(
             f"GTID_SUBSET('{later}', GTID_SUBTRACT('{later}', @@GLOBAL.gtid_executed))",
             "'This server may lack transactions that have no GTID: use a newer backup, or kingbus restore --into'",
         )
     too_old = "This server needs binlogs that were purged: use a newer backup"
+    # An object in cold storage is the reason why older binlogs are not served.
     if restore.cold is not None:
         too_old = (
             f"This server needs binlogs in cold storage: thaw {restore.cold.name} and older objects, or use a newer "
@@ -148,6 +152,7 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
         ),
         (abandoned, f"A forced source switch gave up {abandoned}: add that to gtid_purged"),
     ):
+        # The replay cannot or must not supply these GTIDs, so the server needs them already. Each set may be empty.
         if needed:
             yield Check(f"NOT GTID_SUBSET('{needed}', @@GLOBAL.gtid_executed)", quote(message))
 

@@ -60,6 +60,7 @@ _FROM_SOURCE: Final = (
 def wanted_literals(state: LogState) -> dict[str, str]:
     """Return the SQL literal for each global variable, under its new and its old name."""
     wanted = dict(_LITERALS)
+    # The archive may lack the source's settings, and a source may lack a variable of another version or flavor.
     if (source := stored_variables(state.metadata)) is not None:
         values = source.global_values
         wanted |= {name: _literal(value) for name in _FROM_SOURCE if (value := values.get(name)) is not None}
@@ -74,6 +75,7 @@ def _old_name(name: str) -> str:
 
 
 def _literal(value: str | float) -> str:
+    """Return the SQL for a variable's value. A number gets no quotes, because a numeric variable refuses a string."""
     if isinstance(value, bool):
         return "'ON'" if value else "'OFF'"
     text = str(value)

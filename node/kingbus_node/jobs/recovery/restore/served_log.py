@@ -2,6 +2,9 @@
 served log itself ends at the target, so a server cannot pass it, even if it restarts or resumes replication.
 
 Its catalogue lists only the newest binlog files, and those that a replay needs. Others are looked up on demand.
+
+The log is a sequence of numbered entries, of which those of the kind DATA hold binlog events. The archive stores runs
+of entries as objects. To purge this log only means to serve it from a later file on: nothing in the archive is deleted.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ class _ArchiveReader(LogReader):
     def _last_segment_where(
         self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, deadline: float = 0.0
     ) -> Segment | None:
+        # A state has no GTIDs before the first binlog file.
         def is_later(state: LogState) -> bool:
             return state.executed is not None and not accepts(state.executed)
 
@@ -165,8 +169,11 @@ class Restore:
         catalog = self.catalog
         index = self.last
         end = file_position(self.state)
+        # The time stays unknown if its object is missing, corrupt or in cold storage.
         with contextlib.suppress(ObjectError, ColdObjectError):
-            if self._log.read(index).kind is not Kind.DATA:  # the last objects have only an election or a bootstrap
+            # The local log has no events if the last objects hold only an election or a bootstrap. Then search for the
+            # object in which the binlog reached its final position.
+            if self._log.read(index).kind is not Kind.DATA:
                 found = catalog.entries(max(1, catalog.bisect(lambda state: file_position(state) == end, 1, index) - 1))
                 if found is None:
                     return 0
@@ -198,6 +205,7 @@ class Restore:
 
     def readers(self) -> list[ReplicaReport]:
         """Return the servers that replicate from this log, or have done so."""
+        # There is no supervisor before `serve` is called.
         table = None if self._supervisor is None else self._supervisor.connections
         return [] if table is None else [*table.replicas(), *table.disconnected_replicas()]
 
@@ -210,6 +218,7 @@ class Restore:
             """Return the GTID state before a file, if it no longer lists the domain that ended with `last`."""
             try:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
+                # The file has no GTID_LIST event, or that still has the domain.
                 if listed is None or listed.newest(last.domain):
                     return None
                 before = MariadbState.expect(reader.state_after(file.start_index - 1).executed)
@@ -218,6 +227,7 @@ class Restore:
                 if not is_unreadable(error):
                     raise
                 return None
+            # Otherwise the file is from before the last use of the domain, so its list shows no final deletion.
             return before if before.newest(last.domain) == last else None
 
         def is_after(last: MariadbGtid, state: LogState) -> bool:
@@ -238,7 +248,10 @@ class Restore:
                     yield last, next(filter(None, map(partial(without, last), served)), newest)
 
     def domain_starts(self, besides: Collection[int] = ()) -> Iterator[tuple[int, MariadbState]]:
-        """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
+        """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError.
+
+        The domains in `besides` are left out, and so are those that the served log has from its beginning.
+        """
 
         def has(domain: int, executed: ExecutedSet) -> bool:
             return MariadbState.expect(executed).newest(domain) is not None
@@ -290,6 +303,7 @@ class Restore:
                 raise
             with self._lock:
                 state = self._log.state
+                # Serve from the next readable file: an older one than the catalogue lists, or else a listed one.
                 if self._start_at_unlisted(self._log, index + 1):
                     self.last_error = _describe_loss(error, "Backups from before that are refused")
                     raise PurgedError(Message(error)) from error
@@ -308,6 +322,8 @@ class Restore:
         try:
             state = self._state_after(newest)
         except ObjectError:  # a damaged newest object need not prevent a restore to an earlier target
+            # The default target is the archive's end, which needs that object. So does any target if the object has
+            # the first binlog event, before which the log has no flavor.
             if target == RestoreTarget() or state.flavor is None:
                 raise
         if state.flavor is None:
@@ -316,6 +332,7 @@ class Restore:
         try:
             self.end = resolver.find(target, search_until)
         except RestoreError as error:
+            # The cluster may still upload such a target, so the caller can wait for it.
             if _is_after(target, state):
                 raise NotArchivedError(Message(error)) from error
             raise
@@ -329,6 +346,7 @@ class Restore:
             )
         obj, entries = _undo_purges(*found)
         directory = self._directory / "log"
+        # The object is cut off if it goes on after the target.
         unpack(directory, obj if obj.last < index else obj.up_to(index - 1), entries)
         log = Log.open(directory)
         try:
@@ -358,6 +376,7 @@ class Restore:
         log.set_remote(_Downloads(self._cache))
         first = log.state.metadata.reset_file or 1
         oldest = max(first, log.state.file_id - _LISTED_FILES)
+        # Older files than the listed ones are served only if all of those are readable, and an older one is too.
         if not (self._list_files(log, oldest, lambda: None) and self._start_at_unlisted(log, 1)):
             self._start_at_listed(log)
 
@@ -372,20 +391,26 @@ class Restore:
 
         log.add_files(unlisted_files(log.directory, log.state, before))
         listed = CatalogueReader(log.directory)
+        # The listing has ended early, at an object that is missing, corrupt or in cold storage.
         if not listed.first_id <= oldest <= listed.last_id:
             return False
         return self.catalog.readable(listed.get(oldest).start_index) is not None
 
     def _start_at_unlisted(self, log: Log, index: int) -> bool:
-        """Purge `log` up to its oldest readable file from entry `index` on, if that precedes the listed files."""
+        """Purge `log` up to its oldest readable file from entry `index` on, if that precedes the listed files.
+
+        Return whether there was such a file. The listed files are the newest ones, which the local catalogue has.
+        """
         listed = CatalogueReader(log.directory)
         first = log.state.metadata.reset_file or 1
         if listed.first_id <= max(first, log.state.oldest_file):
             # All files that may be served are listed already.
             return False
         before = state_before_files(self.catalog, first, index, listed.get(listed.first_id).start_index)
+        # No older file has a readable start, or the state before it has no GTID set to mark as purged.
         if before is None or before.executed is None:
             return False
+        # Files since the last reset of the log precede the one that was found, and cannot be served.
         if before.file_id >= first and (obj := self.catalog.readable(before.index + 1)) is not None:
             try:  # to learn whether cold storage is the reason why nothing older is served
                 self.catalog.lookup((self.catalog.lookup(before.index) or obj).first - 1)
@@ -413,6 +438,7 @@ class Restore:
             try:
                 self._cache.fetch(file.start_index, read_ahead=False)
             except RetryLaterError as error:
+                # A failure of the store is raised. After a missing, corrupt or cold object, the next file is tried.
                 if not is_unreadable(error):
                     raise
                 self.cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
@@ -455,7 +481,10 @@ def serve_options(serve: ServeSettings, address: Address, directory: Path, accou
 
 
 def _is_after(target: RestoreTarget, end: LogState) -> bool:
-    """Return whether the target is a position or a valid GTID that the archive lacks at its `end`."""
+    """Return whether the target is a position or a valid GTID that the archive lacks at its `end`.
+
+    A target that is a time has an empty GTID, which is not valid.
+    """
     if target.position is not None:
         return not has_position(end, target.position)
     if end.flavor is None or end.executed is None:

@@ -27,7 +27,8 @@ def gtids_to_skip(restore: Restore, session: DbaSession, typed: Sequence[str], e
     for gtid in gtids:
         if not has_gtid(end, gtid):
             raise _no_such_transaction(gtid)
-    if session.dialect.has_separate_position:  # the replay stops at each, to move the position past it
+    # On MariaDB, the replay stops at each one to move the position past it, so they must be in the order of the log.
+    if session.dialect.has_separate_position:
         return sorted(gtids, key=partial(_place_of_skipped, restore))
     return gtids
 
@@ -37,6 +38,7 @@ def _place_of_skipped(restore: Restore, gtid: str) -> tuple[int, int]:
     found = locate(restore, gtid)
     if found is None:
         raise _no_such_transaction(gtid)
+    # With binlog_alter_two_phase, MariaDB logs an ALTER as two transactions: one at its start, and one at its commit.
     if found.starts_alter:
         raise OperationError(
             f"{gtid} only starts a two-phase ALTER, which would run without it",

@@ -105,9 +105,11 @@ def _no_binlogs(
     if isinstance(error, RetryLaterError):
         if not is_unreadable(error):
             raise error
+        # One object is missing, corrupt or cold. That is the obstacle, whatever keeps older binlogs from being served.
         cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
     if cold is not None:
         return NoBinlogsError(f"{name} needs older binlogs", position, cause=cold, advice="Or use a newer backup")
+    # The copy goes by binlog position. That may be outside the log on either side, so a newer backup may not help.
     if isinstance(position, FilePosition):
         has = f"is at {position}"
         other = "another"
@@ -133,20 +135,24 @@ def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
         return has_gtid(position, gtid)
     wanted = MariadbGtid.parse(gtid)
     newest = position.newest(wanted.domain)
+    # The server has nothing of that domain, or one server has written both GTIDs, so that their numbers ascend.
     if newest is None or newest.server == wanted.server:
         return position.has(wanted)
     # MariaDB's sequence numbers need not ascend from one server to the next, so only the log tells their order.
     found = locate(restore, gtid)
+    # A transaction that is not found precedes the served log. Otherwise the server has passed it if its own last GTID
+    # comes no earlier.
     return found is None or not found.before.has(newest)
 
 
 def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], None]) -> Iterator[bytes]:
     """Return the events of a replay, in chunks, perhaps with some that `replays` rules out. Raises StoreError."""
     with restore.open_reader() as reader:
-        if start.at is not None:
+        if start.at is not None:  # the replay goes by binlog position
             index, offset = reader.locate(start.file.id, start.at.offset)
         else:
-            # The file may be large, and the copy may have most of it.
+            # The file may be large, and the copy may have most of it. So find the first entry that the copy lacks.
+            # There is none if the copy lacks nothing, or lacks something from the log's beginning on.
             first = reader.first_entry_where(partial(_is_past, start.position))
             if first is None and restore.state.executed and not _is_past(start.position, restore.state.executed):
                 # The copy has all of the log already.
@@ -154,6 +160,7 @@ def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], Non
             index = start.file.start_index
             offset = 0
             if first is not None and first > index:
+                # A transaction that spans several entries begins at `open_index`.
                 index = reader.state_after(first - 1).open_index or first
     return restore.events_from(index, tick, offset)
 
@@ -192,13 +199,17 @@ def replays(restore: Restore, start: ReplayStart, skipped: Collection[str]) -> C
 
 
 def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
-    """Find a MariaDB transaction. Return None if the log has no such transaction. Raises StoreError."""
+    """Find a MariaDB transaction. Raises StoreError.
+
+    Return None if the served log lacks it: it is older or newer than the log, or its sequence number was never used.
+    """
     wanted = MariadbGtid.parse(gtid)
     with restore.open_reader() as reader:
         index = reader.first_entry_where(lambda executed: MariadbState.expect(executed).has(wanted))
         if index is None:
             return None
         earlier = reader.state_after(index - 1)
+        # If the transaction spans several entries, its GTID event is in the first of them, `open_index`.
         entry = reader.entry(earlier.open_index or index)
         state = MariadbState.expect(earlier.executed)
     assert entry is not None
@@ -292,6 +303,7 @@ def _refuse_before_forced_switch(restore: Restore, own: dict[int, MariadbGtid], 
         for domain, last in given_up.position().items():
             if own.get(domain) == last:  # it has them all
                 continue
+            # A copy from after the switch has a GTID in this domain that the log did not have at the switch.
             if domain not in own or at_switch.has(own[domain]):
                 raise _refusal(
                     f"a forced source switch gave up the GTIDs up to {last}, which could overwrite newer rows, and "

@@ -8,6 +8,10 @@ holds for an object in cold storage: the search continues on both sides of it.
 A time means the application's commit time (`binlog.commit_time`). If the source is a replica, those times need not
 ascend, so the bisection uses the source's own times, which are never earlier, and a scan does the rest. A time is
 refused unless one position separates the commits up to it from the later ones.
+
+The log is a sequence of numbered entries, and an object holds a run of them. An entry has whole transactions, or a part
+of a large one. An object's metadata has a snapshot of the log's state before its first entry, and the times at which
+its entries arrived at the cluster. A reset of the log begins a new *history*, in which GTIDs can recur.
 """
 
 from __future__ import annotations
@@ -129,6 +133,8 @@ class _Transaction(NamedTuple):
             return False
         if self.relayed_since == self.time:  # the binlog has its exact commit time
             return self.time <= timestamp
+        # The binlog has only the time at which its last statement began. If it arrived long after `timestamp`, the
+        # replica may have lagged, and the commit may have been in time.
         return self.relayed_since < timestamp < self.time - _MAX_TRANSIT
 
 
@@ -174,6 +180,7 @@ class TargetResolver:
         except (_EarlierError, _LaterError):
             # Only a search that has met an object in cold storage raises these.
             cold = self._cold[0]
+        # `until` is the caller's estimate of an entry after the target, for its second attempt.
         if until is not None and (last := self._catalog.readable(until)) is not None:
             self._cold = []
             with suppress(_EarlierError, _LaterError):
@@ -186,7 +193,10 @@ class TargetResolver:
         raise RestoreError("cannot find the restore target", cause=cold, advice=advice) from cold
 
     def scan_start(self, timestamp: int) -> int:
-        """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""
+        """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError.
+
+        If no later one can be proven, that is the archive's oldest entry.
+        """
         first: int | None = 1
         while first is not None:
             self._first = first
@@ -200,13 +210,17 @@ class TargetResolver:
             except ObjectError:
                 # Too many objects in a row are unreadable, so scan from the archive's beginning.
                 break
+            # After cold objects were skipped, the result counts only if an entry that follows them had arrived by then.
             if near is not None and (first == 1 or self._earliest <= timestamp):
                 return _first_start(near)
             break
         return self._catalog.first_from(1) or 1
 
     def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
-        """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before."""
+        """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before.
+
+        Raises _EarlierError or _LaterError if the target may be outside the entries that could be read.
+        """
         self._first = first
         self._last = last
         self._earliest = _NEVER
@@ -218,6 +232,7 @@ class TargetResolver:
                 return self._find_position(target.position)
             return self._find_gtid(target.gtid, before=target.before)
         except ColdObjectError as error:
+            # The cold object is outside the searched entries, so narrowing them cannot avoid it.
             if not first <= error.first <= last:
                 raise
             cold = error
@@ -226,6 +241,7 @@ class TargetResolver:
             with suppress(_EarlierError):
                 return self._search(target, following, last)
         self._cold.append(cold)
+        # Give up after too many cold objects, or if no object precedes this one among the searched entries.
         if len(self._cold) > _MAX_COLD_RETRIES or self._catalog.first_from(first) == cold.first:
             raise _EarlierError
         try:
@@ -241,15 +257,19 @@ class TargetResolver:
         # `_first` is above 1 only if the search has skipped a cold object. Then the target may be in or before that.
         if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
+        # No object is known to begin before that time, so the scan starts with the first one.
         if near is None:
             begin = self._catalog.first_from(self._first) or 1
         else:
             begin = max(self._first, _first_start(near))
         last, following, reset, gap = self._scan_to_time(begin, timestamp)
+        # The search has ended before a cold object, and the next commit may be in that or after it.
         if following is None and self._last < self._archive_end:
             raise _LaterError
         if gap:
             raise _gap_at_time(gap, last)
+        # The archive has no later commit, so all of it is restored. Or a reset of the log or a forced source switch
+        # comes first, and the restore stops before that.
         if following is None or reset is not None:
             self._refuse_clock_step(last, timestamp)
             return None if reset is None else StopPosition(reset.entry.index, None)
@@ -296,6 +316,7 @@ class TargetResolver:
         A commit that arrived after that time may also just have lagged. Then the commits that arrived around that time
         are older than it, whereas after a step of the clock they are newer.
         """
+        # There is no commit up to that time, or the cluster had it by then, or its arrival time is unknown.
         if last is None or last.arrived <= timestamp:
             return
         # A corrupt or cold object ends this check, and does not prevent the restore.
@@ -330,6 +351,7 @@ class TargetResolver:
             for txn in self._earliest_relayed(stop, timestamp):
                 if not txn.may_be_relayed_commit_by(timestamp):
                     continue
+                # Either its commit is certain to be in time, or else the binlog lacks the time that would tell.
                 if txn.time <= timestamp:
                     raise RestoreError(
                         f"no position matches that time: {txn.name} was committed by then, but the source, a replica, "
@@ -377,12 +399,13 @@ class TargetResolver:
         last = self._last_where(lambda other: _metadata_of(other).reset_file == history, obj.first, self._last)
         found = self._catalog.entries((last or obj).first)
         state = None if found is None else replay(*found)[0]
+        # The last object is gone or invalid, or the reset is within it. So take the state before it.
         if state is None or state.metadata.reset_file != history:
             state = LogState.from_json((last or obj).snapshot)
         return state.executed
 
     def _transactions_of(self, obj: ObjectMetadata) -> Iterator[_Transaction]:
-        """Yield the transactions that end in an object."""
+        """Yield the transactions that end in an object, without the texts for gaps and the markers for resets."""
         for txn in self._transactions(max(self._first, _first_start(obj)), obj.last):
             if not isinstance(txn, str) and txn.start and txn.last >= obj.first:
                 yield txn
@@ -392,6 +415,8 @@ class TargetResolver:
         then. Arrival times give only a lower bound, because the cluster may have lagged. From there, commit times
         ascend only until the next source, which may start with old transactions of its own.
         """
+        # MySQL's commit times are by the source's clock, which may be ahead. For MariaDB, the arrival times stand in
+        # for commit times, so they ascend even across a change of source.
         latest = timestamp - _MAX_SKEW if self._flavor is Flavor.MYSQL else timestamp
         changes = _NEVER  # the first entry of the object in which the source changes
 
@@ -405,6 +430,7 @@ class TargetResolver:
         if self._flavor is Flavor.MYSQL:
             changes = self._next_source(found or self._object_at(self._first))
         if found is None:
+            # Arrival times give no bound, so all entries are bisected.
             low = self._first
             step = self._last
         else:
@@ -441,6 +467,7 @@ class TargetResolver:
         except BinlogError as error:
             raise RestoreError(str(error)) from error
         candidates = {obj.first: obj for obj in self._candidates(partial(_lacks, holds)) if obj is not None}
+        # Even the first searched object begins with that GTID executed. Cold objects may have been skipped before it.
         if not candidates:
             if self._first > 1:
                 raise _EarlierError
@@ -448,6 +475,7 @@ class TargetResolver:
         found, gap = self._scan_for_gtid(wanted, candidates.values())
         if not found:
             raise self._missing_gtid(wanted, candidates.values(), gap)
+        # A GTID can recur after a reset of the log.
         if len(found) > 1:
             times = " and at ".join(format_time(0 if txn.uncertainty else txn.time // 1000) for txn in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}", advice="use --until instead")
@@ -472,7 +500,7 @@ class TargetResolver:
         # It may belong to an earlier history, or begin before the first searched entry.
         if self._first > 1 and (self._history or min(map(_first_start, scanned)) < self._first):
             return _EarlierError()
-        if self._last < self._archive_end:
+        if self._last < self._archive_end:  # the search has ended before a cold object
             return _LaterError()
         summary = f"there is no transaction {wanted} in the archive"
         verify = suggest("archive verify")
@@ -490,10 +518,13 @@ class TargetResolver:
             raise _EarlierError
         found = None if obj is None else self._catalog.entries(obj.first)
         entry = None if found is None else entry_in(*found, position)
+        # The last searched object does not have the position, and the search has ended before a cold one.
         if entry is None and obj is not None and obj.last >= self._last and self._last < self._archive_end:
             raise _LaterError
+        # The position is at the end of an entry, so all of that entry is served.
         if entry is not None and entry.end_pos == position.offset:
             return StopPosition(entry.index + 1, None)
+        # The archive lacks the position, or it is within a transaction or an event.
         if entry is None or (row := boundary_row(entry, position.offset)) is None:
             advice = Message(
                 "Use a position that ",
@@ -502,6 +533,7 @@ class TargetResolver:
             )
             raise RestoreError(f"no transaction in the archive starts or ends at {position}", advice=advice)
         if position.offset == FIRST_POSITION:  # keep the file's header: the log may have no earlier file
+            # The header, a FORMAT_DESCRIPTION event, is all that the entry has.
             if entry.event_count == 1:
                 return StopPosition(entry.index + 1, None)
             row = 1
@@ -540,7 +572,10 @@ class TargetResolver:
         return found
 
     def _object_at(self, index: int | None) -> ObjectMetadata | None:
-        """Return the object that holds entry `index`, or the next readable one."""
+        """Return the object that holds entry `index`, or the next readable one; None after the searched entries.
+
+        Missing objects and a few corrupt ones are passed over. A cold one raises ColdObjectError.
+        """
         unreadable = 0
         while index is not None and index <= self._last:
             try:
@@ -591,6 +626,7 @@ class TargetResolver:
     def _source_switch_in(self, obj: ObjectMetadata, entry: Entry) -> Iterator[_Transaction | str]:
         """Yield a gap if a metadata entry skips transactions, or a marker if it resets the log or forces a switch."""
         changes = Metadata(entry.meta.json)
+        # With a reset, the skipped transactions are no gap: the new history only begins after them.
         if changes.accepted_purged and not changes.reset_file:
             yield "a source switch skipped transactions that the new source had purged"
         elif changes.reset_file or abandoned_in(changes):
@@ -610,6 +646,7 @@ class TargetResolver:
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             commit = application_commit_time(event, checksum)
+            # Without the original commit time, take that of the source, which is 0 on MariaDB and MySQL 5.7.
             time, uncertainty = self._commit_time(obj, last, commit.time if commit.is_exact else commit.logged)
             is_relayed = bool(source.server_id) and int(events.server_id[row]) != source.server_id
             yield _Transaction(
@@ -646,7 +683,7 @@ class TargetResolver:
     def _next_recorded_time(self, obj: ObjectMetadata, index: int) -> int:
         """Return the first arrival time that was recorded from an entry of `obj` on; `_NEVER` if there is none."""
         first, last, time = self._untimed
-        if first <= index <= last:
+        if first <= index <= last:  # the previous call has found the answer for this entry too
             return time
         following: ObjectMetadata | None = obj
         found = None
@@ -695,7 +732,10 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
         return {}
 
     def is_after_target(change: Import) -> bool:
-        """Return whether an import began only after the target."""
+        """Return whether an import began only after the target. None does if the target is the archive's end.
+
+        `since` is the last moment at which the source was seen without the import, with the log's GTIDs at that moment.
+        """
         if target.timestamp is not None:
             return target.timestamp <= change.since.at * 1000
         if target.before:
@@ -706,12 +746,15 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
     known = imports_in(state.metadata)
     latest = GtidSet()
     for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
+        # The import belongs to another history than the target: a reset of the log lies between them.
         if change.history != state.metadata.reset_file:
             continue
         if not is_after_target(change):
+            # The change counts. With a new source, it can also have taken unlogged GTIDs away.
             unlogged = unlogged - (change.before - change.after)
             latest = change.after
         elif change in known:
+            # The log has recorded it before the stop position, but it happened after the target, so it is taken back.
             unlogged -= change.after - change.before
     return Metadata.unlogged.to(str((unlogged | latest) - executed))
 
@@ -719,6 +762,7 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
 def _gap_at_time(gap: str, last: _Transaction | None) -> RestoreError:
     """Return the error for a target time in a gap of the archive. `last` is the last transaction before the gap."""
     hint = ""
+    # Without a `start`, it only marks a reset of the log or a forced switch, and cannot be named as a target.
     if last is not None and last.start is not None:
         hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
     advice = Message(hint, suggest("archive verify"), " lists the gaps")
@@ -727,6 +771,7 @@ def _gap_at_time(gap: str, last: _Transaction | None) -> RestoreError:
 
 def _steps_back_over(timestamp: int, earlier: _Transaction, later: _Transaction) -> bool:
     """Return whether the source's clock was set back between two transactions, in a way that makes a time ambiguous."""
+    # The later one follows the time anyway, or is so little out of order that a parallel replica explains it.
     if later.time > min(timestamp, earlier.time - _MAX_REORDERING):
         return False
     # The later one seems to precede the time. But the earlier one follows it, or it lies between their arrivals.

@@ -92,6 +92,7 @@ def verify_backup(
             contextlib.closing(log_in(logins, request.server, observer, "--defaults-file", Job.FILL)) as session,
         ):
             for item in listed:
+                # A user who has named no backup expects the newest one to be verified.
                 if request.backup is None and item.id > chain.last.id and item.problem:
                     observer.note(Message(f"Warning: the newer backup {item.id} is left out: ", item.problem, "."))
             verifier = _Verifier(chain, session, context.cluster.managed_servers(), logins[-1], request.connections)
@@ -137,6 +138,7 @@ class _Verifier:
         problem = ""
         try:
             notes = self._into.run(self.plan, serve, listen, directory, self._compare_at_target)
+            # Nothing was compared if the backup has no fingerprints, as a clone has none.
             is_equal = self._report.proof is Proof.EQUAL
             outcome = VerificationOutcome.VERIFIED if is_equal else VerificationOutcome.NOT_COMPARED
         except OperationError as error:
@@ -165,6 +167,7 @@ class _Verifier:
         if isinstance(error, CopyDiffersError):
             self._report.proof = Proof.DIFFERS
             self._report.differences = error.differences
+        # Only a failure of the load itself marks the first backup as one that restores should avoid.
         if not self._is_loaded and error.reason in _UNLOADABLE:
             return VerificationOutcome.UNLOADABLE
         return VerificationOutcome.FAILED
@@ -191,6 +194,7 @@ class _Verifier:
             ) from error
         if expected is not None:
             session.observer.step(f"Compare {session.address} with {last.id}")
+            # Backups of two different servers may differ in their local accounts.
             scope = _is_logged if last.server == self._chain.first.server else _is_shared
             compare_load(session, self._report, expected, accept_differences=False, scope=scope)
 
@@ -222,7 +226,7 @@ class _Verifier:
         return list(map(str, changed))
 
     def _describe(self, error: OperationError) -> str:
-        """Return the text of a failure for the stored record."""
+        """Return the text of a failure for the stored record. For differences, that is a summary without advice."""
         if not isinstance(error, CopyDiffersError):
             return str(error)
         return f"after the {'replay' if self._is_loaded else 'load'}, {summarize(error.differences, _SHOWN)}"

@@ -26,6 +26,7 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
     ids = {own_id}
     uuids = set()
     for earlier in _one_state_per_source(catalog, state):
+        # The id is 0 in a state from before the cluster had reached any source.
         if (source := earlier.metadata.source).server_id:
             ids.add(source.server_id)
             uuids.add(source.server_uuid)
@@ -58,6 +59,8 @@ def _one_state_per_source(catalog: ArchiveCatalog, state: LogState) -> Iterator[
     while found is not None:
         yield found
         since = found.metadata.source.since_file
+        # `since` is the id of the first binlog file from this source. If that is the first of all, no source precedes
+        # it.
         index = _last_start_without(catalog, found.index, _is_from(since)) if since > 1 else None
         found = None if index is None else _initial_state(catalog, index)
 

@@ -53,7 +53,7 @@ class _Events(NamedTuple):
 
 
 class _Cancel:
-    """The end of a transaction that will never be completed."""
+    """The end of a transaction that will never be completed. The log has only its first entries."""
 
 
 class ArchivedBinlogs:
@@ -82,7 +82,11 @@ class ArchivedBinlogs:
         yield from self.read_entries(start)
 
     def read_entries(self, start: int) -> Iterator[Run | Gap]:
-        """Yield the binlogs from the log entry `start` to the archive's end. Only one reading can go on at a time."""
+        """Yield the binlogs from the log entry `start` to the archive's end. Only one reading can go on at a time.
+
+        `_run` reads on from the same parts, and leaves the first one that it has not used in `_next`. A `_Cancel` is
+        passed over here: it has only ended the run of its transaction.
+        """
         parts = self._parts(start)
         self._next = next(parts, None)
         while (part := self._next) is not None:
@@ -120,7 +124,9 @@ class ArchivedBinlogs:
     def _parts(self, start: int) -> Iterator[_Events | _Cancel | Gap]:
         """Yield what the entries from `start` on hold, without the rest of a transaction that began unseen."""
         is_open = False
-        breaks: list[Gap] = []  # one that is recorded between the entries of a transaction must not end its run
+        # A break in the history can be recorded between the entries of one transaction. It is held back until that
+        # has ended, because it would otherwise cut the run off.
+        breaks: list[Gap] = []
         # There is no holder if the object with that entry is missing, corrupt or in cold storage.
         holder = self._catalog.readable(start)
         for found in _read_ahead(walk_past_cold(self._catalog, start if holder is None else holder.first)):
@@ -163,7 +169,9 @@ def _parts_of(obj: ObjectMetadata, data: bytes, *, start: int, is_open: bool) ->
     flags = headers["flags"]
     begins = np.flatnonzero(is_data & (flags & Flag.FIRST != 0))
     begins = begins[begins >= start - obj.first]
-    if is_open:  # `first` is the first entry whose events are wanted
+    # `first` is the first entry whose events are wanted. Unless a transaction continues, that is the first in which one
+    # begins. There is none if the object has only the rest of a transaction that began unseen, or no events.
+    if is_open:
         first = 0
     elif len(begins):
         first = int(begins[0])
@@ -227,4 +235,5 @@ def _events(data: bytes, offsets: Ints, headers: npt.NDArray[np.void]) -> Iterat
         if (ends - starts).max() <= MAX_BUFFERED and (items < CONTINUATION).all():  # each packet is a whole event
             yield EventBlock(events, np.append(0, np.cumsum(ends - starts)))
         else:
+            # An event is very large, or spans several packets. The reader finds the boundaries in the plain bytes.
             yield events

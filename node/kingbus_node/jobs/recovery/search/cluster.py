@@ -36,7 +36,7 @@ class ServedBinlogs:
         """Yield the binlogs from `since` (Unix microseconds), or a little earlier, to the last committed event."""
         found = None if since is None else self._find(since // SECOND)
         files = self._client.binlogs_from(time=None if since is None else max(0, since // SECOND))
-        if (first := next(files, None)) is None:
+        if (first := next(files, None)) is None:  # the cluster has no binlogs yet
             return
         # Only the oldest file can be listed first although it begins after `since`.
         begins_after_since = since is None or first.first_time is None or since < first.first_time * SECOND
@@ -82,7 +82,7 @@ class ServedBinlogs:
             return self._client.find_time(second)
         except (NoResponseError, AccessDeniedError):  # these are failures of the request, and no answer about the time
             raise
-        except AdminError:
+        except AdminError:  # the node has answered, and has no position for that time
             return None
 
     def _download(self, name: str, position: int) -> Iterator[bytes]:

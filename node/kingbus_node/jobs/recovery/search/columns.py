@@ -46,6 +46,7 @@ class ColumnFilter:
         is_single_table = all(table)  # a name can also stand for a whole database, or for any table
         names = self._source.present(table, place) if is_single_table else None
         positions = self._find(table, names)
+        # None means that the table's columns are unknown, and an empty set that it has none of the wanted ones.
         return positions is None or bool(positions)
 
     def check_names(self) -> None:

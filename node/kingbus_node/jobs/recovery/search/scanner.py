@@ -200,7 +200,8 @@ class Scanner:
         roles[statements[is_begin_or_commit(block.data, starts[statements], ends[statements] - trailer)]] = _SKIP
         tabled = np.flatnonzero((roles == _MAP) | (roles == _ROWS))
         roles[tabled[~self._of_wanted_tables(block.data, starts[tabled], ends[tabled] - trailer)]] = _SKIP
-        # Keep the transactions that still have more than table maps, and those that extend beyond the block.
+        # Keep the transactions that still have more than table maps. Also keep the events before the first GTID, which
+        # continue an earlier block, and the first and the last transaction, whose times are reported.
         owners = np.cumsum(roles == _GTID)
         kept = np.zeros(len(gtids) + 1, np.bool_)
         kept[owners[roles > _MAP]] = kept[:2] = kept[-1] = True
@@ -209,6 +210,7 @@ class Scanner:
 
     def _of_wanted_tables(self, data: bytes, starts: Ints, ends: Ints) -> Bools:
         """Return which of these TABLE_MAP and row events may belong to a table that meets the criteria."""
+        # The user has named no tables, or the block has no such events.
         if not self._criteria.tables or not len(starts):
             return np.ones(len(starts), np.bool_)
         if (ends - starts < DEFINITION_AT).any():
@@ -216,6 +218,7 @@ class Scanner:
         ids = gather(data, starts + HEADER_LENGTH, _ID)["id"] & _ID_MASK
         # A server gives an id to only one table while it runs, and a restart begins a new file.
         _, firsts, inverse = np.unique(ids, return_index=True, return_inverse=True)
+        # If an id is first seen in a row event, its TABLE_MAP is in an earlier block, so it has to count as wanted.
         wanted = [
             data[start + 4] != _TABLE_MAP or self._table(data[start + DEFINITION_AT : end]) is not None
             for start, end in zip(starts[firsts].tolist(), ends[firsts].tolist(), strict=True)
@@ -247,7 +250,7 @@ class Scanner:
             self._handle_statement(txn, len(event), Reader([event]))
         elif code == _PAYLOAD:
             self._handle_payload(Reader([event]))
-        elif code == _FRAGMENT:
+        elif code == _FRAGMENT:  # a part of a row event that the server has split
             self._handle_fragment(txn, Reader([event]))
         elif code != _XA_PREPARE:
             self._report_unknown(event)
@@ -294,11 +297,14 @@ class Scanner:
             self._fragments.clear()
             self._report_gap(f"a fragmented row event that cannot be joined: {error}")
         else:
-            if event is not None:
+            if event is not None:  # it is None before the last fragment, and for a table that is not wanted
                 self._handle_large(event, 0)
 
     def _report_unknown(self, head: bytes) -> None:
-        """Report an event that is of an unknown type, or outside a transaction."""
+        """Report an event that is of an unknown type, or outside a transaction.
+
+        It may hide changes, and so is a gap, unless the server has flagged it as ignorable. Such a type gets one note.
+        """
         code = head[4]
         if not head[17] & EventFlag.IGNORABLE.value:
             self._report_gap(f"an event that the search cannot read: {type_name(code)}")
@@ -309,7 +315,7 @@ class Scanner:
     def _report_gap(self, what: str) -> None:
         """Report the first event of the current transaction that may hide changes."""
         txn = self._txn
-        if txn is None:
+        if txn is None:  # the event is outside any transaction, so the gap names only its file
             if (gap := Gap(f"{self._file} has {what}")) not in self._results:
                 self._results.append(gap)
         elif not txn.has_gap:
@@ -317,7 +323,10 @@ class Scanner:
             self._results.append(Gap(f"the transaction at {self._file}:{txn.position} has {what}"))
 
     def _handle_rows(self, txn: _Transaction, event: bytes, size: int, large: Reader | None) -> None:
-        """Count a row event. If it is `large`, `event` is only its start."""
+        """Count a row event, and keep it in the spool, which exists if the user wants to see the rows.
+
+        For an event that is too large for memory, `large` streams it, and `event` is only its start.
+        """
         table = txn.tables.get(event[TABLE_ID])
         kind = ROW_EVENTS[event[4]]
         if table is None:  # the table does not meet the criteria
@@ -356,9 +365,11 @@ class Scanner:
         if ended := _XA_END.match(statement.data):
             self._end_xa(txn, ended, statement)
         for table, kinds in changed_tables(statement):
+            # A statement may make several kinds of change, the likeliest first. It counts as the first that is wanted.
             kind = next((kind for kind in kinds if kind in self._criteria.kinds), None)
             if kind is not None and self._wants(table):
                 place = FilePosition(self._file, txn.position)
+                # The user has named columns, and this table is known to have none of them.
                 if self._columns and self._is_in_range(txn) and not self._columns.may_have(table, place):
                     continue
                 change = self._change(txn, table, kind)
@@ -371,11 +382,13 @@ class Scanner:
     def _end_xa(self, txn: _Transaction, ended: re.Match[bytes], statement: Statement) -> None:
         """Report the rollback of a match, and the commit of changes that were prepared before the searched range."""
         xid = (ended[2].decode().lower(), ended[3].decode().lower(), int(ended[4]))
+        # Its XA PREPARE was read. That has a name only if it was a match.
         if xid in self._prepared:
             if (matched := self._prepared.pop(xid)) and ended[1] == b"ROLLBACK":
                 name = gtid_text(txn.event, bool(self._trailer)) or f"{self._file}:{txn.position}"
                 self._results.append(Note(f"{matched} was prepared, and then rolled back by {name}", matched))
         elif ended[1] == b"COMMIT" and (kinds := self._criteria.kinds - {ChangeKind.DDL}):
+            # Its tables are unknown, so it may match any search for changes of rows. An XA transaction has no DDL.
             change = self._change(txn, ANY_TABLE, max(kinds))
             change.rows = None
             change.statement = statement.text
@@ -398,6 +411,7 @@ class Scanner:
         if txn is not None:
             name = None
             least = max(1, self._criteria.min_rows)
+            # An unknown number of rows may reach any minimum. A count is 0 if no row has changed a wanted column.
             changes = [change for change in txn.changes.values() if change.rows is None or change.rows >= least]
             checksum = bool(self._trailer)
             if changes and self._criteria.wants_time(commit := application_commit_time(txn.event, checksum)):

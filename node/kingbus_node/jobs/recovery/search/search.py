@@ -50,6 +50,7 @@ class Search:
         for part in binlogs:
             for found in self._scanner.scan_or_pass(part):
                 if isinstance(found, Gap):
+                    # A gap that follows a transaction from after the range is taken to hide no match.
                     if not self._has_passed_range():
                         gaps.append(found)
                 elif not isinstance(found, CommitTime):
@@ -61,12 +62,12 @@ class Search:
                     gaps = []
                     if not self._is_far_beyond_range(found):
                         late_times = 0
-                    elif found.time != self.last:
+                    elif found.time != self.last:  # a block with one transaction reports the same time twice
                         late_times += 1
                     if self.first is None:
                         self.first = found.time
                     self.last = found.time
-                    if late_times > 2:
+                    if late_times > 2:  # the log has left the range for good
                         return
         yield from gaps
 
@@ -80,6 +81,9 @@ class Search:
         return until is not None and commit.time >= until + _MAX_DISORDER
 
     def _not_before_range(self, gaps: Iterable[Gap], following: CommitTime) -> list[Gap]:
-        """Return the gaps, except those that end before the `following` transaction while that precedes the range."""
+        """Return the gaps, except those that end before the `following` transaction while that precedes the range.
+
+        A gap that is not `is_placed` may be anywhere in the next binlog file, so it is always returned.
+        """
         since = self._criteria.since
         return [gap for gap in gaps if since is None or following.reaches(since) or not gap.is_placed]

@@ -99,7 +99,7 @@ class SqlText:
                 yield tokens.identifier().lower()
 
     def sequences(self) -> Iterator[TableName]:
-        """Yield the sequences that the defaults of a CREATE or ALTER TABLE use."""
+        """Yield the MariaDB sequences that a CREATE or ALTER TABLE uses, as in NEXTVAL(s) or NEXT VALUE FOR s."""
         if not any(map(self.mentions, (*_SEQUENCE_FUNCTIONS, "VALUE"))):
             return
         tokens = self.tokens()
@@ -120,7 +120,11 @@ class SqlText:
 
 
 def _cascading_changes(tokens: Tokens) -> Iterator[ChangeKind]:
-    """Read what follows the parent's name in a foreign key, and yield the changes that affect the child's rows."""
+    """Read what follows the parent's name in a foreign key, and yield the changes that affect the child's rows.
+
+    That text is ``[(columns)] [MATCH type] [ON DELETE action] [ON UPDATE action]``. CASCADE, SET NULL and SET DEFAULT
+    count as such changes, whereas RESTRICT and NO ACTION do not.
+    """
     if tokens.token == "(":
         tokens.skip_one()
     if tokens.skip("MATCH"):

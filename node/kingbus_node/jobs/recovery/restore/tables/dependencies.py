@@ -84,6 +84,7 @@ class Dependencies:
         """
         changes = {self._fold(table): kinds for table, kinds in changed_tables(statement)}
         rows = {table: kinds for table, kinds in changes.items() if kinds != (ChangeKind.DDL,)}
+        # A name without a table stands for all tables of a database, as after DROP DATABASE.
         found = {name for name in self.relations if name in changes or name._replace(table=None) in changes}
         reach = _Reach(self.relations, self._routines, self._fold)
         try:
@@ -105,24 +106,29 @@ class Dependencies:
                 continue
             seen.add(change)
             parent, kind = change
+            # In a system-versioned table of MariaDB, a delete is logged as an update of the row's period.
             if kind is ChangeKind.UPDATE and parent in self.relations and self.relations[parent].is_versioned:
-                waiting.append((parent, ChangeKind.DELETE))  # which is logged as an update of the row's period
+                waiting.append((parent, ChangeKind.DELETE))
             for child, key in self.keys_to(parent):
                 if kind in key.cascades:
                     yield parent, child
+                    # CASCADE passes the same change on, and SET NULL updates the child's rows.
                     waiting += [(child, kind), (child, ChangeKind.UPDATE)]
 
     def take_statement(self, statement: Statement, gtid: str) -> None:
         """Take account of any statement but the server's own BEGIN, COMMIT, SAVEPOINT and XA."""
         earlier = None
         try:
-            for text in statement.readings:  # the ways in which servers may read its text
+            # Text that is not ASCII may be in the session's character set or in UTF-8. The second reading counts only
+            # if it names other tables than the first.
+            for text in statement.readings:
                 parser = ChangeParser(text, statement)
                 changes = parser.changes()
                 if changes != earlier:
                     tables = [self._fold(change.table) for change in changes]
                     self._take_definition(parser, tables, SqlText(text, statement), gtid)
                     rows = {self._fold(table): kinds for table, kinds in changes if kinds != (ChangeKind.DDL,)}
+                    # The statement changes rows, as DML in statement format or a CREATE TABLE ... SELECT does.
                     if rows:
                         self._take_change(rows, SqlText(text, statement), parser.verb, gtid)
                 earlier = changes
@@ -188,6 +194,7 @@ class Dependencies:
             bodies[kind] = _body(parser, sql, name.database)
 
     def _create_trigger(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
+        """Store a trigger with its table. One on a table that the schema lacks is ignored."""
         if table in self.relations:
             trigger = sql.trigger_events(), _body(parser, sql, table.database)
             self.relations[table].triggers[(parser.subject.table or "").lower()] = trigger
@@ -203,6 +210,7 @@ class Dependencies:
     def _rename_all(self, names: list[TableName], gtid: str) -> None:
         """Apply a RENAME TABLE, in whose `names` each old name is followed by the new one."""
         known = [self.relations[name] for name in names if name in self.relations]
+        # Only a view has a `query`. The filter can skip a rename of views only if it has a GTID.
         if gtid and known and all(relation.query for relation in known):
             self.view_renames[gtid] = names
         for old, new in zip(names[::2], names[1::2], strict=True):
@@ -219,6 +227,7 @@ class Dependencies:
             original = self.relations.get(self._fold(parser.like), relation)
             relation = Relation(parts=set(original.parts), is_versioned=original.is_versioned)
         self._define(table, relation, sql)
+        # A temporary table is no part of the schema, and IF NOT EXISTS keeps an existing table.
         if not parser.temporary and not (parser.if_exists and table in self.relations):
             self.relations[table] = relation
 
@@ -228,13 +237,16 @@ class Dependencies:
         dropped = set(sql.dropped_keys())
         relation.keys = [key._replace(is_dropped=True) if key.name in dropped else key for key in relation.keys]
         self._define(table, relation, sql)
+        # The statement may rename a column, which the server also does in the foreign keys that refer to it.
         if sql.mentions("CHANGE") or sql.mentions("RENAME", "COLUMN"):
             for child, _ in self.keys_to(table):
                 self._need(child, [table], Need.RENAMED_PARENT)
+        # ALTER IGNORE TABLE may drop rows instead of failing, so its result can depend on foreign_key_checks.
         if relation.keys and sql.mentions("IGNORE"):
             self.checked.add(table)
         for other in others:
             self._move_rows(table, other)
+            # MariaDB's CONVERT PARTITION creates the other table, and its CONVERT TABLE turns that into a partition.
             if sql.mentions("CONVERT", "PARTITION"):
                 self.relations[other] = Relation(parts=set(relation.parts))
             elif sql.mentions("CONVERT", "TABLE"):
@@ -245,6 +257,7 @@ class Dependencies:
 
     def _define(self, table: TableName, relation: Relation, sql: SqlText) -> None:
         """Add the keys and parts of a CREATE or ALTER TABLE."""
+        # UNION lists the parts of a MERGE table, but in a CREATE TABLE ... SELECT it may belong to the query.
         merged = [*map(self._fold, merged_tables(sql.text, sql.statement))] if not sql.mentions("SELECT") else []
         for part in merged:
             self._need(part, [table], Need.MERGE)
@@ -259,6 +272,7 @@ class Dependencies:
         for key in relation.keys:
             self._need(table, [key.parent], Need.PARENT)
             self._children[key.parent].add(table)
+        # Changes that were followed already may now cascade further, so they must be followed again.
         if relation.keys or relation.is_versioned:
             self._cascaded.clear()
 
@@ -269,14 +283,14 @@ class Dependencies:
     def _rename(self, old: TableName, new: TableName, gtid: str) -> None:
         """Give a table or a view its new name, also in the foreign keys that refer to it."""
         relation = self.relations.get(old)
-        if not self._is_view(old):
+        if not self._is_view(old):  # a view has no rows to move
             self._move_rows(old, new)
         for child, _ in list(self.keys_to(old)):  # the server makes their keys follow
             self._need(child, [old], Need.RENAMED_PARENT, checked=True)
             keys = self.relations[child].keys
             keys[:] = [key._replace(parent=new) if key.parent == old else key for key in keys]
             self._link(child, self.relations[child])
-        if relation is not None:
+        if relation is not None:  # the schema lacks a temporary table, for example
             self._remove([old], gtid)
             self.relations[new] = relation
             self._link(new, relation)
@@ -303,7 +317,10 @@ class Dependencies:
                 self.obstacles.setdefault(table, f"{_describe(gtid)} is in statement format, and {reach.obstacle}")
 
     def _need_relatives(self, table: TableName, *, with_children: bool) -> None:
-        """Note that foreign keys decide which of a table's rows a statement has skipped."""
+        """Note that foreign keys decide which of a table's rows a statement has skipped.
+
+        An update or a delete can also be stopped by rows that refer to the table, so it is noted `with_children`.
+        """
         if table in self.relations and self.relations[table].keys:
             self.checked.add(table)
         waiting = [table] if with_children else []
@@ -365,6 +382,7 @@ class _Reach:
         if None in table:
             self.obstacle = self.obstacle or "does not show which tables it uses"
         elif (relation := self._relations.get(table)) is None:
+            # The schema lacks it, as it lacks temporary tables. So no trigger or query of it is known.
             return
         elif relation.query is not None:
             self.obstacle = self.obstacle or f"uses the view {table}"
@@ -372,6 +390,7 @@ class _Reach:
         else:
             for events, body in relation.triggers.values():
                 if events & kinds:
+                    # With IGNORE or an error handler, a trigger goes on after a row has violated a foreign key.
                     self.ignores_errors |= body.mentions("IGNORE") or body.mentions("HANDLER")
                     self._add_text(body, writes=body.writes)
 

@@ -62,7 +62,11 @@ class TableSelection:
         return repr((self.filter.include, self.filter.foreign_key_checks))
 
     def loads(self, name: ObjectName) -> bool:
-        """Return whether an object of the backup is loaded. This is a `Scope`."""
+        """Return whether an object of the backup is loaded.
+
+        A database is loaded if it may have an allowed table, and a trigger goes with its table. For any other object,
+        the filter is asked about its database, without a table's name.
+        """
         if name.kind is Kind.DATABASE:
             return self.allowed.allows_part_of(name.database)
         table = {Kind.TABLE: name.name, Kind.TRIGGER: name.table}.get(name.kind)
@@ -85,13 +89,15 @@ def select_tables(
     # Only ``binlogs undo`` turns `must_exist` off.
     if must_exist:
         _refuse_unmatched(wanted, tables, found, ignore_case=ignore_case)
-    # Without foreign_key_checks, a table needs no parent. But then nothing cascades either.
+    # Without foreign_key_checks, a table needs no parent, but nothing cascades either. So the parents are added only if
+    # a restored table is among the `checked` ones, which would otherwise get other rows or keys.
     added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=False)
     if any(map(allowed.allows, found.checked)):
         added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=True)
     _refuse_obstacles(found, allowed)
     checks_keys = not _lacks_parent(found, allowed)
-    # The filter takes a view from before the log to be there, and would send its rename.
+    # Views are not restored. But the filter assumes that the server has a view from before the log, and would send its
+    # rename. So those transactions are skipped by their GTIDs.
     renames = (gtid for gtid, names in found.view_renames.items() if any(map(allowed.allows, names)))
     kept = _with_parts(tables, found)
     return TableSelection(
@@ -110,7 +116,8 @@ def _refuse_unmatched(
 ) -> None:
     """Refuse a pattern that matches none of the `tables` at the target."""
     for text in wanted.include:
-        pattern = TablePattern.parse(text, ignore_case=ignore_case)  # a shadow table alone is no match
+        # Unlike the filter, a plain pattern does not match the shadow tables of an online schema change.
+        pattern = TablePattern.parse(text, ignore_case=ignore_case)
         if not any(map(pattern.may_match, tables)):
             raise _no_match(text, pattern, found)
 
@@ -146,6 +153,7 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
                 cause=f"{name} was dropped or renamed earlier",
                 advice=Message("To get it as it was then, use ", option),
             )
+    # A warning names a likely mistake in the pattern, such as % for a wildcard.
     hints = TableFilter((text,)).warnings() or ["Check its spelling and letter case. Views are not restored"]
     return OperationError(f"{problem}. {hints[0]}", Reason.FILTERED)
 
@@ -171,7 +179,9 @@ def _add_needed(
         if not missing:
             return added, allowed
         for other, why in missing.items():
-            if None in other or other in added:  # no pattern allows it
+            # The log does not tell its whole name, or the filter still hides it after it was added, as it hides the
+            # server's own databases.
+            if None in other or other in added:
                 raise OperationError(
                     f"the replay needs {other}, which cannot be restored by itself: {why}",
                     Reason.FILTERED,

@@ -35,6 +35,7 @@ class RestoredTables:
     @classmethod
     def read(cls, session: DbaSession) -> Self | None:
         """Return the server's record, if it has one. Also raises OperationError."""
+        # The table exists only once a restore with --table has reached its target on this server.
         text = session.value(f"SELECT json FROM {_TABLE}") if has_table(session, _TABLE) else ""
         try:
             record: Self | None = decode(cls, json.loads(text)) if text else None

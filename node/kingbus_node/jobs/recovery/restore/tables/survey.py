@@ -89,11 +89,12 @@ def _read_log(found: Dependencies, events: Chunks, is_replayed: Callable[[str], 
         if event.type == EventType.TABLE_MAP:
             maps[event.head[TABLE_ID]] = event.head[DEFINITION_AT:]
         elif event.type in _MAY_CASCADE:
-            # Few of these are not replayed, and those can only add a table.
+            # Whether these rows are replayed is not checked. Few are not, and those can only add a needless table.
             if definition := maps.get(event.head[TABLE_ID]):
                 rows = name_of(definition), _MAY_CASCADE[event.type]
                 watch(transaction, rows)
                 found.take_rows(*rows)
+        # A control statement is the server's own BEGIN, COMMIT or the like, which changes no table.
         elif not control_statement(event.head, checksum=False) and is_replayed(transaction.gtid):
             statement = Statement.read(event.reader)
             watch(transaction, statement)
