@@ -66,6 +66,7 @@ def check_node_file(
     """
     config = load(path, environment, warn=warn)
     findings = check_files(config)
+    # Scheduled backups are on while this option file exists.
     if (login := path.parent / layout.BACKUP_LOGIN).exists():
         with findings.checking(OperationError):
             Login.read(login)
@@ -223,6 +224,7 @@ def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
     if archive.encryption.key_file is not None:
         from kingbus_node.archive.format import Keys, KeysError, ObjectError
 
+        # A KeysError is an ObjectError that names the setting itself.
         with findings.checking(ObjectError, about="archive.encryption.key_file"), findings.checking(KeysError):
             Keys.read(archive.encryption.key_file)
 

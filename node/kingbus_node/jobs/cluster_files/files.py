@@ -205,6 +205,7 @@ class ClusterFiles:
             host = "" if home == top else home.name
             path = home / CONFIGURATION
             if self._merge is not None and host:  # a host's copy, which the merge updates unless it must differ
+                # `of` gives what the host would get from its own settings and the new shared ones.
                 if layout.flatten(new) != self._merge.settings.of(host, layout.flatten(documents[top])):
                     texts[path] = self._merge.text(host, new)
             elif home not in self._stored:  # a new configuration, from `create`
@@ -230,7 +231,7 @@ class ClusterFiles:
         return self.shown(path).resolve().is_relative_to(self.directory.resolve())
 
     def obstacle(self, path: Path) -> str:  # noqa: ARG002
-        """Return why the place where a file is kept forbids a change; '' if it does not."""
+        """Return why the place where a file is kept forbids a change; '' if it does not. Only a Secret can."""
         return ""
 
     def find_read_token(self) -> Path | None:
@@ -291,7 +292,7 @@ class ClusterFiles:
                 before = parse_yaml(decode_text(old or b"")).value or []
             except YamlError as error:
                 raise ConfigError(str(self.shown(path)), [str(error)]) from error
-            if isinstance(before, list):  # an edit of one item would leave its repeats
+            if isinstance(before, list):  # drop duplicates, or an edit of one item would leave its copies
                 before = [item for number, item in enumerate(before) if item not in before[:number]]
             after = copy.deepcopy(before)
             edit(after)
@@ -322,15 +323,16 @@ class ClusterFiles:
 
     def _locate(self, home: Path, name: Path | str) -> Path:
         """Return the file that a node with the directory `home` gets under this name: its own, or the shared one."""
+        # A directory without hosts has no merge, and only shared files.
         is_own = self._merge is not None and home != self.directory and str(name) in self._merge.files.own[home.name]
         return (home if is_own else self.directory) / name
 
     def _on_disk(self, home: Path, name: Path) -> Path:
         """Like `_locate`, but return a host's copy while the shared file lacks its edit."""
         file = self._locate(home, name)
-        if self._merge is None or file != self.directory / name:
+        if self._merge is None or file != self.directory / name:  # there are no hosts, or it is a host's own file
             return file
-        holder = self._merge.files.taken.get(str(name))
+        holder = self._merge.files.taken.get(str(name))  # a host whose content is to replace the shared file's
         return self.directory / holder / name if holder else file
 
     def _content(self, file: Path) -> bytes | None:
@@ -339,6 +341,7 @@ class ClusterFiles:
             return self.changes.get(file)
         if self._merge is not None and file.is_relative_to(self.directory):
             return self._merge.content("", str(file.relative_to(self.directory)))
+        # There are no hosts, or the configuration names a file outside the directory.
         return file.read_bytes() if file.is_file() else None
 
     # One host's view, with the changes so far. The host "" is a node that reads the directory itself.
@@ -412,6 +415,7 @@ class ClusterFiles:
         held = copy.deepcopy(self._documents)
         for home, document in held.items():
             stored = self._stored.get(home, {}).get("source") or {}
+            # Give the section `failover` the value that it has on disk, or none.
             if source := document.get("source"):
                 source.pop("failover", None)
                 if "failover" in stored:
@@ -429,21 +433,23 @@ class ClusterFiles:
         merge = self._read_merge()
         _refuse_conflicts(merge)
         self._store(merge)  # first, so that the changes cannot be taken for the other half of a conflict
+        # A directory without a configuration cannot say what its users file is called.
         lists = (CONFIGURATION, self.config.serve.users_file.name, USERS) if self.exists else (CONFIGURATION,)
         # A node may read at any moment, so passwords and keys come first, then the users, and the configuration last.
         for path in sorted(changes, key=lambda path: (path.name in lists, path.name == CONFIGURATION)):
             write_private(path, changes[path])
         for path in deleted:
             _delete(path)
-        if changes or deleted:
+        if changes or deleted:  # a second merge copies them to the hosts' directories
             self._store(self._read_merge())
 
     def _store(self, merge: Merge | None) -> None:
         """Write the result of a merge. A shared file that would lose something is first copied aside, with a note."""
-        if merge is None:
+        if merge is None:  # the directory has no hosts
             return
         for path, kept in merge.replaced():
             write_private(kept, path.read_bytes())
+            # `lost` are the shared settings that are replaced, and whose value no host has ever had.
             keys = f" in {', '.join(merge.settings.lost)}" if path.name == CONFIGURATION and merge.settings.lost else ""
             self.notes.append(f"{path} differed{keys} from the hosts' copies, which count. It is now {kept}.")
         for path, content in merge.writes():

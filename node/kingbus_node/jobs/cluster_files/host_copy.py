@@ -51,13 +51,17 @@ def follow_shared_files(path: Path, note: Callable[[str], object]) -> None:
     if (top := _cluster_directory(path)) is None:
         return
     with contextlib.suppress(ConfigError, OSError):  # `_watch` reports what is missing
-        if top.stat().st_uid == os.geteuid():  # the owner could not read another user's new files
+        # Only the directory's owner merges, who could not read the private files that another user would write.
+        if top.stat().st_uid == os.geteuid():
             _merge(path, top, note)
     threading.Thread(target=_watch, args=(path, top), name="shared-files", daemon=True).start()
 
 
 def _cluster_directory(path: Path) -> Path | None:
-    """Return the directory that a host's configuration was copied from, unless the copy has left it."""
+    """Return the cluster's directory if `path` is the configuration in one of its hosts' subdirectories.
+
+    Return None for any other file, also for such a subdirectory that has been copied elsewhere, as to its host.
+    """
     home = path.absolute().parent
     is_inside = all(map(os.path.exists, (home / RECORD, home.parent / path.name, home.parent / "env")))
     return home.parent if is_inside else None
@@ -68,7 +72,7 @@ def _merge(path: Path, top: Path, note: Callable[[str], object]) -> None:
     from kingbus_node.jobs.cluster_files.files import ClusterFiles, locked
 
     for _ in polling(_LOCK_WAIT, 0.1):
-        if missing_edits(path) is None:
+        if missing_edits(path) is None:  # nothing was edited, or another node has merged it meanwhile
             return
         try:
             with locked(top):

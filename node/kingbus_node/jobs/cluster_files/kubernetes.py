@@ -62,7 +62,7 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
     try:
         cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
         if not isinstance(cluster, dict) or name not in (None, cluster["metadata"]["name"]):
-            raise TypeError
+            raise TypeError  # the file is no mapping, or is for a BinlogCluster with another name
         secrets = _update_cluster(cluster, files, settings, reader, admin)
     except (KeyError, TypeError, AttributeError, ValueError) as error:  # a person may have edited the file
         wanted = f"the BinlogCluster {name}" if name else "a BinlogCluster"
@@ -87,7 +87,7 @@ def _update_cluster(
     if keys:
         credentials["publicKey"] = keys
     secrets = [_secret(source["credentialsSecretRef"], credentials)]
-    if listed := source.get("publicKeys"):  # they replace the Secret's
+    if listed := source.get("publicKeys"):  # if the spec lists keys, the Secret's are ignored, so add the new ones here
         listed += _new_keys(keys, "\n".join(listed).encode())
     ca = _read_optional(files, settings.tls.ca)
     reference = _ca_reference(cluster["metadata"]["name"])
@@ -98,6 +98,7 @@ def _update_cluster(
         secrets.append(_secret(source["failover"]["adminSecretRef"], _login(admin)))
     access = cluster["spec"].get("access", {})
     password = files.read(Path(REPLICAS_PASSWORD))
+    # The account for replicas gets a Secret unless a person has removed its password file, or the user from the spec.
     if password is not None and any(user["name"] == REPLICAS_USER for user in access.get("users", ())):
         secrets.append(_secret(access["usersSecretRef"], {REPLICAS_USER: decode_password(password)}))
     return secrets
@@ -128,7 +129,9 @@ def _with_revised(secrets: Iterable[Document], directory: Path) -> Iterable[Docu
 
 
 def _new_cluster(name: str, files: ClusterFiles) -> Document:
-    """Return a BinlogCluster without server ids, because the operator derives unique ones."""
+    """Return a BinlogCluster for the configuration in `files`. Settings at their default are left out, and so are the
+    server ids, because the operator derives unique ones.
+    """
     settings = files.config.source
     source: Document = {"endpoints": _endpoints(settings.endpoints), "credentialsSecretRef": {"name": f"{name}-source"}}
     if settings.start == "current":
@@ -278,16 +281,17 @@ class _SpecReader:
         self.files.setdefault(f"{USERS_DIRECTORY}/{USERS}", to_yaml(entries))
 
     def _add_admin_account(self, failover: Document) -> None:
-        """Add the files of the account that manages servers. Name them in the section `failover` if the pods do."""
+        """Add the files of the account that manages servers. Name them in the section `failover` if the pods use it."""
         spec = self._source["failover"]
         reference = spec.get("adminSecretRef")
+        # With failover off, the pods use the account only with `keepService`, to poll the source for its Service.
         if spec["mode"] == "Off" and not (reference and spec.get("keepService")):
             if failover["rejoin"] == "manual":  # the CRD's default must not replace that of `candidates add`
                 del failover["rejoin"]
             # Turning failover on names these files, and may have begun to.
             reference = reference or _admin_reference(self._cluster["metadata"]["name"])
             self._add_account(reference, *_ADMIN_FILES.values(), is_used=False)
-        elif reference:
+        elif reference:  # without one, the account that reads the binlog also manages the servers
             user, password = self._add_account(reference, *_ADMIN_FILES.values())
             failover["admin_user_file"] = user
             failover["admin_password_file"] = password
@@ -324,7 +328,7 @@ class _SpecReader:
         password = self._add_writable(password, SecretKey(reference["name"], password_key))
         if is_used:
             for name, key in ((user, user_key), (password, password_key)):
-                if not self.files.get(name):
+                if not self.files.get(name):  # the key is missing or empty, so this raises the error that names it
                     self._add_required(name, reference, key)
         return user, password
 
@@ -374,7 +378,7 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     if settings.failover.mode != "off" and source["failover"]["mode"] == "Off" and settings.failover.admin_user_file:
         failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
     keys = _read_optional(files, settings.public_key_file)
-    if _new_keys(keys, _trusted_keys(source, read_secret)):
+    if _new_keys(keys, _trusted_keys(source, read_secret)):  # the command has added a server with a key of its own
         listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
         changed["publicKeys"] = listed + _new_keys(keys, "\n".join(listed).encode())
         failover["keepKeys"] = True  # removing a key then needs a higher revision too
@@ -390,6 +394,7 @@ def describes(local: ClusterFiles, name: str, running: ClusterFiles) -> bool:
     """
     if not local.exists or not has_manifests(local.directory):
         return False
+    # An account without a password file gets a name that no file has, and so matches no password.
     own = local.config.source.password_file or Path("none")
     file = running.config.source.password_file or Path("none")
     # During a rotation, the directory may still have the old password.
@@ -419,6 +424,8 @@ def copy_changes(
 
     local.change_yaml(Path(MANIFESTS, _CLUSTER), edit)
     stored = _read_secrets(local.directory)
+    # Copy only the Secrets that the directory has or that a command may have created. A Secret has a revision once a
+    # command has changed it.
     kept = {*stored, users_secret(cluster), source["failover"].get("adminSecretRef", {}).get("name")}
     revised = {name: secret for name, secret in secrets.items() if name in kept and revision_of(secret)}
     for name, secret in revised.items():
@@ -463,6 +470,7 @@ def _passwords(running: ClusterFiles, local: ClusterFiles) -> Iterator[tuple[Pat
     theirs = logins(running, Path(USERS_DIRECTORY, REPLICAS_USER))
     for file, other in zip(logins(local, Path(REPLICAS_PASSWORD)), theirs, strict=True):
         content = other and running.read(other)
+        # A setting may name no file on either side, such as those of the admin account without failover.
         if file and content and decode_password(content) != decode_password(local.read(file) or b""):
             yield file, content
 

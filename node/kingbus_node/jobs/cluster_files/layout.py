@@ -84,8 +84,10 @@ def named_files(
     All names are relative to that directory. `read` returns a file's content. A directory of users has the files that
     it has in any of `homes`, or will have with the `new` ones.
     """
+    # Every path in a configuration names a file for the node, except for its data directory.
     paths = [value for keys, value in leaves(config) if isinstance(value, Path) and keys != ("node", "data_dir")]
     users = config.serve.users_file
+    # serve.users_file may be a directory, with a password file for each user and optionally a list of users.
     if in_directory := _files_in_directory(users, homes, new):
         paths += in_directory
         users = users / "users.yaml"
@@ -93,7 +95,7 @@ def named_files(
         paths += [users.parent / file for file in _password_files(read(name) or b"")]
     paths += [companion for path in paths if path.name for companion in companions(path)]  # those of a rotation
     names = {*inside(paths), UNIT}
-    if read(BACKUP_LOGIN) is not None:
+    if read(BACKUP_LOGIN) is not None:  # scheduled backups are on
         names |= {BACKUP_LOGIN, *BACKUP_UNITS}
     return {name for name in names if read(name) is not None}
 
@@ -125,13 +127,17 @@ def _password_files(content: bytes) -> Iterator[str]:
     for user in users:
         if not isinstance(user, dict):
             continue
+        # `query_as` is the user's optional account on the source, which has a password file of its own.
         for account in (user, user.get("query_as")):
             if isinstance(account, dict) and isinstance(file := account.get("password_file"), str):
                 yield file
 
 
 def list_files(home: Path, skipped: Collection[str]) -> set[str]:
-    """Return the files and links under `home`, relative to it, except in its files and directories `skipped`."""
+    """Return the files and links under `home`, relative to it, except in its files and directories `skipped`.
+
+    The temporary files of an interrupted write are left out.
+    """
     tops = (path for path in home.glob("*") if path.name not in skipped)
     paths = (path for top in tops for path in (top, *(top.rglob("*") if top.is_dir() else ())))
     return {str(path.relative_to(home)) for path in paths if not path.is_dir() and path.suffix != ".tmp"}

@@ -94,10 +94,11 @@ class _Items(Generic[_Value]):
 
     def _is_own(self, item: str, host: str, digest: str, *, is_common: bool) -> bool:
         """Return whether a host's value, which has this `digest`, is its own: rules 1 and 2."""
-        if digest in self.known[host][item]:
+        if digest in self.known[host][item]:  # the host still has what was copied to it
             return False
         if digest != _digest(self.shared, item):
             return True
+        # It equals the shared value. That is the host's own only for an item that each host sets, such as its address.
         return digest != _ABSENT and not is_common
 
     def _conflicting(self, item: str, owners: Sequence[str]) -> list[str]:
@@ -122,7 +123,7 @@ class _Items(Generic[_Value]):
         digests = list(found.values())
         # This host has the commonest value. In a tie, the shared value wins.
         holder = max(found, key=lambda host: (digests.count(found[host]), found[host] == shared))
-        if found[holder] == shared:
+        if found[holder] == shared:  # the shared item has the commonest value already
             return None
         if all(digest == _ABSENT for digest in digests):  # every host has deleted it
             return holder
@@ -219,7 +220,8 @@ class Merge:
             settings.add_host(host, found, record, extends=extends)
         keys = dict.fromkeys(key for found in (self._stored, *written.values()) for key in found)
         for key in keys:
-            for host in self._unwritten:  # only a script that means to override the shared file writes it that way
+            # A file with `extends` or a repeated section is meant to override the shared one, so it never conflicts.
+            for host in self._unwritten:
                 settings.known[host][key].append(_OWN)
             settings.merge(key, is_common=not layout.is_own(key), by_majority=self._is_first)
         for host in self._hosts:
@@ -235,6 +237,7 @@ class Merge:
             wrong_keys = [problem.key for problem in error.invalid_settings]
             # Either key may be a section that contains the other.
             is_own = any(own.startswith(wrong) or wrong.startswith(own) for own in own_keys for wrong in wrong_keys)
+            # In the first merge, all values come from the hosts' files.
             home = self._directory / host if self._is_first or is_own else self._directory
             raise ConfigError(str(home / self._name), error.invalid_settings) from None
 
@@ -250,8 +253,9 @@ class Merge:
                 files.shared[name] = content
             for host in self._hosts:
                 known = files.known[host][name]
+                # A host that has a link in place of the file, or does not need it, has not left it out on purpose.
                 if _ABSENT not in known and (name in self._links[host] or name not in named[host]):
-                    known.append(_ABSENT)  # it has not left that file out
+                    known.append(_ABSENT)
             is_common = name in common and Path(name).parts[0] not in reserved
             # If there is no shared file yet, the hosts' commonest copy becomes it.
             files.merge(name, is_common=is_common, by_majority=self._is_first or content is None)
@@ -294,6 +298,7 @@ class Merge:
         """Return a host's file, or with the host "" a shared one, or None if there is none."""
         if name in self.files.own[host]:
             return self.files.found[host].get(name)
+        # A shared file that takes the hosts' content does not have it on disk yet.
         return self.files.shared.get(name) if name in self.files.taken else _read(self._directory / name)
 
     def text(self, host: str, document: Mapping[str, object]) -> bytes:
@@ -338,11 +343,12 @@ class Merge:
         # Nodes may read this directory, so a list of users comes after the files that it names.
         order = sorted(new, key=lambda name: (name.endswith((".yaml", ".yml")), name))
         writes: dict[str, bytes | None] = {name: new[name] for name in order if new[name] != old.get(name)}
+        # Rewrite the configuration if it is in the form of an earlier release, or if its settings change.
         if host in self._unwritten or layout.flatten(layout.nest(settings)) != old_settings:
             writes[self._name] = self.text(host, layout.nest(settings))
-        for name in {*old, *self._links[host]} - new.keys():
+        for name in {*old, *self._links[host]} - new.keys():  # copies and links that the host no longer needs
             writes[name] = None
-        if (home / _SHARED_LINK).is_symlink():
+        if (home / _SHARED_LINK).is_symlink():  # left by an earlier release, and of no use beside a whole file
             writes[_SHARED_LINK] = None
         if writes:
             both = self.settings.record(host, old_settings, settings), self.files.record(host, old, new)

@@ -128,8 +128,10 @@ class SpecFiles(ClusterFiles):
         """Return where a file is kept once the spec has the changes, if that is in a Secret."""
         whole = self._name_of(path)
         directory, name = os.path.split(whole)
-        if whole == READ_TOKEN and self.read_token is not None:
+        if whole == READ_TOKEN and self.read_token is not None:  # `find_read_token` has read it
             return self.read_token.place
+        # Only the files of the users' directory are in the users' Secret, except for a list that stands for the spec's
+        # users. That list and the configuration are in no Secret, so `_keys` lacks them.
         if directory != USERS_DIRECTORY or (name == USERS and not self._has_own_list):
             return self._keys.get(whole)
         return SecretKey(self._users, self._renames().get(name, name))
@@ -154,9 +156,10 @@ class SpecFiles(ClusterFiles):
                 f"the operator keeps it in Secret {self._name}-admin, which other pods may mount, and this command "
                 "cannot tell when those have a new one. See docs/reference/kubernetes.md#passwords"
             )
-        if name in self._keys:
+        if name in self._keys:  # the user name or the password of an account on the source
             return self._secrets.obstacle(self._keys[name].secret)
-        # Any other file is in the users' Secret. One that the spec does not name must be the work of an earlier run.
+        # Any other file is in the users' Secret. If the spec names none, a Secret with the default name may be used
+        # only if an earlier run has created it, which its revision shows.
         is_named = "usersSecretRef" in self.cluster["spec"].get("access", {})
         if not is_named and (found := self._secrets.get(self._users)) and not revision_of(found):
             return f"Secret {self._users} exists, but is not spec.access.usersSecretRef. Name it there, or another one"
@@ -166,7 +169,7 @@ class SpecFiles(ClusterFiles):
 
     def _entries(self, *, first: bool = False) -> dict[str, Document]:
         """Return the items that stand for the spec's users, by name: with the changes, or as they were at `first`."""
-        if self._has_own_list:
+        if self._has_own_list:  # the users are listed in their Secret, so a command does not change the spec's
             return {}
         name = f"{USERS_DIRECTORY}/{USERS}"
         content = self._first.get(name) if first else self.read(Path(name))
@@ -200,7 +203,7 @@ class SpecFiles(ClusterFiles):
 
         old = {user["name"]: user for user in access.get("users", ())}
         users = [old[name] if before.get(name) == one else user_of(one, key_of) for name, one in after.items()]
-        if users == list(old.values()):
+        if users == list(old.values()):  # the list differs only in what the spec does not hold, such as a file's name
             return dict(access)
         changes = {"usersSecretRef": {"name": self._users}, "users": users, "revision": access.get("revision", 0) + 1}
         return dict(access) | changes
@@ -216,6 +219,8 @@ class SpecFiles(ClusterFiles):
         if not self._has_own_list:  # the list only stands for the spec's users, and is no key of the Secret
             keys.pop(USERS, None)
         for file, key in self._renames().items():
+            # Move each password to the key under which the operator looks for it. A move between two dotted keys grants
+            # nothing, so it need not wait for the spec.
             stays_dotted = file.startswith(".") and key.startswith(".")
             if file in keys and (has_spec or stays_dotted):
                 keys[key] = keys.pop(file)

@@ -58,7 +58,7 @@ class MountedFiles:
     def are_current(self, pods: Mapping[str, bool]) -> bool:
         """Return whether the running pods have the files, and hurry the others. `pods`: whether each is ready."""
         wanted = dict(self._digests)
-        if self._has_list:  # the operator writes it
+        if self._has_list:  # the operator writes that list into its admin Secret, so read it anew each time
             listed = Secrets(self._kubectl).values(f"{self._cluster['metadata']['name']}-admin").get(USERS, b"")
             wanted[_LIST] = _digest(listed)
         late = [pod for pod, is_ready in pods.items() if not self._has(pod, wanted, is_ready=is_ready)]
@@ -80,7 +80,9 @@ class MountedFiles:
         try:
             output = self._kubectl.run("exec", pod, "--container=kingbus", "--", "python", "-ISc", _REPORT, *patterns)
         except OperationError:
-            return not is_ready  # its node is not running, and will read new files
+            # If the pod is not ready either, its node is not running, and will read the new files when it starts. A
+            # ready pod is asked again.
+            return not is_ready
         digests, listed = json.loads(output)
         if digests != wanted:
             return False
@@ -100,7 +102,7 @@ def _query_passwords(access: Document, secrets: Secrets) -> dict[str, bytes | No
     """Return the passwords of the users' accounts that are outside the users' Secret, by their path in a pod."""
     passwords = {}
     for user in access.get("users", ()):
-        if "queryAs" not in user:
+        if "queryAs" not in user:  # the user has no account on the source for its queries
             continue
         reference = user["queryAs"]["passwordSecretRef"]
         if reference["name"] != access["usersSecretRef"]["name"]:

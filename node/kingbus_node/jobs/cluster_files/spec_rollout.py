@@ -94,7 +94,9 @@ class SpecRollout:
             self._local = local if kubernetes.describes(local, self._name, files) else None
             try:
                 yield self
-            finally:  # a script that turns failover off has the settings that a server had before
+            finally:
+                # Keep the scripts that a job has written to turn failover off again. They have the settings that a
+                # server had before, so an existing one, which has older values, is not replaced.
                 for script in files.directory.glob("*.sql"):
                     if not (directory / script.name).exists():
                         create_private_directory(directory)
@@ -102,7 +104,10 @@ class SpecRollout:
 
     @property
     def old_nodes(self) -> list[str]:
-        """The pod that the command talks to stands for all: the operator gives them one image."""
+        """The cluster's name if its pods cannot reload their settings, and so report no `config`; otherwise nothing.
+
+        The pod that the command talks to stands for all: the operator gives them one image.
+        """
         return [] if self._client.status(local=True).config else [self._name]
 
     @property
@@ -205,7 +210,7 @@ class SpecRollout:
                 f"the pods of {self._name} do not have the change yet: "
                 f"`kubectl describe blc {shell_words(self._name)}` says why. Then run this command again"
             )
-        if mounted:
+        if mounted:  # a node takes a moment to notice its new files
             self._observer.check_interrupt(_RELOAD_TIME)
 
     def _is_in_effect(self, mounted: MountedFiles | None) -> bool:
@@ -237,6 +242,7 @@ def _with_places(problem: Problem, files: SpecFiles) -> Problem:
     def with_places(text: Text) -> Message:
         parts = list(Message(text).parts)
         for index, part in enumerate(parts):
+            # A command with such a path could not be run either, so it is changed too, and becomes text.
             if temporary_path.search(str(part)):
                 parts[index] = temporary_path.sub(lambda path: files.describe(Path(path[0])), str(part))
         return Message(*parts)

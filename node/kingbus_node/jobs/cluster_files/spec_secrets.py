@@ -92,7 +92,7 @@ class Secrets:
         old = self.get(name)
         # In a merge patch, None deletes a key.
         data = dict.fromkeys(old.get("data", ())) | {key: base64.b64encode(one).decode() for key, one in values.items()}
-        if old:
+        if old:  # the Secret exists. With its version, the API server refuses the patch if it has changed since
             metadata = metadata | {"resourceVersion": old["metadata"]["resourceVersion"]}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata | {"name": name}, "data": data}
         arguments = ("patch", "secret", name, "--type=merge", "--patch-file=/dev/stdin") if old else ("create", "-f-")

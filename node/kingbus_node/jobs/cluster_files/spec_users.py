@@ -28,7 +28,7 @@ def entry_of(user: Document, keys: Collection[str], file_of: Callable[[SecretKey
     entry |= _renamed(user, _OPTIONS)
     if "tables" in user:
         entry["tables"] = _renamed(user["tables"], _TABLES)
-    if account := user.get("queryAs"):
+    if account := user.get("queryAs"):  # the account on the source that runs this user's queries
         reference = account["passwordSecretRef"]
         file = file_of(SecretKey(reference["name"], reference.get("key", "password")))
         entry["query_as"] = {"user": account["user"], "password_file": file}
@@ -50,13 +50,15 @@ def user_of(entry: Document, key_of: Callable[[str], SecretKey]) -> Document:
 
 
 def password_key(entry: Document, before: Document | None) -> str:
-    """Return the key under which the operator looks for a user's password. `before` is its item before the command.
+    """Return the key under which the operator looks for a user's password. `before` is its item before the command, or
+    None for a new user.
 
-    A dotted key never works without a filter. It loses its dot only if this command lifts the filter, not if an edit
-    has lost it.
+    A user with a table filter (``tables``) has the key ``.NAME``, and any other ``NAME``. A dotted key never works
+    without a filter. It loses its dot only if this command lifts the filter, not if an edit has lost it.
     """
     name = entry["user"]
     file = entry["password_file"]
+    # An existing user keeps its key, unless this command adds or removes its filter.
     if file in (name, f".{name}") and before is not None and ("tables" in before) == ("tables" in entry):
         return str(file)
     return f".{name}" if "tables" in entry else str(name)

@@ -97,6 +97,7 @@ def _with_comments_in_place(old: str, new: str) -> str:
                 index = lines.index(line)
                 lines[index:index] = block
             block = []
+    # What is left in `block` are the comments at the end of the file. Append those that the library has dropped.
     return "".join(f"{line}\n" for line in (*lines, *(comment for comment in block if comment not in lines)))
 
 

@@ -75,14 +75,19 @@ class Delivery:
         self._record_appended_versions(found)
         difference = compare(wanted, found, self.record.digests)
         self.difference = difference
-        if self.is_running and set(difference.unknown) >= _IDENTITY:  # a node of another cluster
+        # A running node with another admin token and another peer key, neither installed from here, belongs to another
+        # cluster. Its files count as edited on the host, so that only --overwrite replaces them.
+        if self.is_running and set(difference.unknown) >= _IDENTITY:
             difference.changed_there += difference.unknown
             difference.unknown = []
         # A file that the host already has counts as installed from here.
         self.record.digests |= {name: [file.digest] for name, file in wanted.items() if name not in difference.send}
 
     def _record_appended_versions(self, found: Mapping[str, InstalledFile]) -> None:
-        """Count a host's file as installed from here if it only has some of the lines that were appended here since."""
+        """Count a host's file as installed from here if it lies between a recorded version and the wanted one.
+
+        That happens when a script appends lines to the file in the directory, and copies it to the host itself.
+        """
         for name, known in self.record.digests.items():
             if name not in found or found[name].digest in known:
                 continue

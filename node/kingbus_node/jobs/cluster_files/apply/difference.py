@@ -81,7 +81,8 @@ def compare(
             continue
         if there is None or there.digest in known.get(name, ()):  # the host loses nothing of its own
             continue
-        # Without a record, a copy here that has not been touched since the host's was written cannot be the new one.
+        # A file that is not in the record, as on a host of an earlier release, is judged by its age. If the host's is
+        # the newer one, it was changed there. Otherwise nothing tells.
         if name not in known and here is not None and here.modified >= there.modified:
             difference.unknown.append(name)
         else:

@@ -65,6 +65,7 @@ def report(files: ClusterFiles, running: Sequence[DirectoryNode], observer: Obse
     for note in _overridden_by_hosts(files):
         observer.note(note)
     if node := _leading(running):
+        # These are the source settings in that node's file which the cluster's stored settings override.
         for sentence in node.ask_status().overruled:
             observer.note(Message("Not in effect: ", sentence, "."))
 

@@ -77,7 +77,7 @@ class MachineError(OperationError):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the connection ended, so that the command's own result is unknown."""
+        """Whether the command's own result is unknown: after a timeout, a failure of ssh, or a kill by a signal."""
         return self.status is None or self.status == _SSH_FAILED or self.status < 0
 
 
@@ -113,6 +113,7 @@ if [ -f "$file" ]; then echo "{_MARK} $(stat -Lc %Y "$file") $(sha256sum < "$fil
 done"""
         lines = self._run(script).stdout.splitlines()
         rows = [line.split()[1:] for line in lines if line.startswith(_MARK)]
+        # There is a row for the service, one for the configuration, and one for each name. A missing file's is empty.
         if len(rows) != len(names) + 2:
             raise MachineError(f"{self._host} did not list its files. Does root have a POSIX shell there?", 0)
         service, configuration, *found = rows
@@ -143,7 +144,7 @@ done"""
         try:
             checked = self._run(f"{_ADD_USER}\n{_PERMISSIONS.format(_STAGE)}\n{_CHECK}")
         except MachineError as error:
-            if error.is_lost:
+            if error.is_lost:  # the check has not refused the files
                 raise
             advice = "Correct the files"
             if error.status == _NOT_FOUND:  # `_CHECK` has not found the program

@@ -55,7 +55,9 @@ class DirectoryNode:
 
     @property
     def serve_address(self) -> Address:
-        """The address at which replicas reach the node, according to its file."""
+        """The address at which replicas reach the node, according to its file. For a node without a `host`, the host is
+        that of its admin API.
+        """
         serve = self.files.config_of(self.host).serve
         return serve.advertise or Address(self.host or urlsplit(self.urls[0]).hostname or "", serve.listen.port)
 
@@ -120,7 +122,10 @@ def first_status(clients: Iterable[AdminClient]) -> Status | None:
 
 
 def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[DirectoryNode]:
-    """Return the cluster's nodes, which must read the directory's configuration. Raises OperationError."""
+    """Return the cluster's nodes for a directory that has no hosts, as before ``kingbus setup``.
+
+    Nothing can be delivered then, so they must read the directory's configuration. Raises OperationError.
+    """
     status = client.status(local=True)
     urls = {member.name: member.admin for member in status.members}
     urls[status.node] = client.url
@@ -132,7 +137,8 @@ def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[Direct
                 f"{node.name} reads {node.reads}, not {node.configuration}, and {files.directory} has no hosts. Name "
                 "the cluster's directory with --to, or change the nodes' files yourself"
             )
-        # A node that cannot tell must at least be on this machine, and have this directory's source.
+        # A node of an old release responds, but does not say which file it reads. It must at least be on this machine,
+        # and have this directory's source or none yet.
         if node.reads is None and node.status is not None:
             source = node.status.source.endpoint
             is_here = Address(urlsplit(node.urls[0]).hostname or "", 0).is_loopback
@@ -180,14 +186,16 @@ def _is_same_cluster(status: Status, of_hosts: Sequence[Status], raft_addresses:
 
 
 def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released_script: bool) -> None:
-    """Raise OperationError if the files turn failover off, and their endpoints lack a source that was promoted. A node
-    that trusts servers by address would no longer log in to it. The scripts of earlier releases did not ask for that
-    edit, so they are refused only in that case.
+    """Raise OperationError if the files turn failover off, and their endpoints lack the current source.
+
+    That is a candidate after a promotion. A node that trusts servers by address would no longer log in to it.
+    `is_released_script` says that ``install.sh`` or ``update.sh`` runs the command. Earlier releases did not ask their
+    users to edit the endpoints, so a script is not refused if the nodes trust servers by their public keys.
     """
     leader = _leader_status(nodes)
     if leader is None or leader.failover == "off":
         return
-    if not (source := leader.source.endpoint):
+    if not (source := leader.source.endpoint):  # the cluster has no source yet
         return
     for node in nodes:
         settings = node.files.config_of(node.host).source

@@ -68,7 +68,8 @@ class RollingRestart:
             node = min(pending, key=lambda node: restart_rank(self._status, node.name))
             pending.remove(node)
             self._restart(node, reasons[node.name])
-        if was_connected:  # it may have a reason of its own not to be, which status shows
+        # Give the cluster time to reconnect to its source. If it does not, that is no failure: status shows why.
+        if was_connected:
             self._wait(lambda: "" if self._is_connected() else "not connected", _SOURCE_TIMEOUT)
 
     def _restart(self, node: DirectoryNode, reason: str) -> None:
@@ -76,6 +77,7 @@ class RollingRestart:
         assert node.delivery is not None
         known = voters(self._status, or_joining=True)
         is_needed = node.name in known and len(known) > 1  # it counts for the quorum of other nodes
+        # Nodes that do not run will not return by themselves, so refuse at once instead of waiting for them.
         if (down := known & set(self._down)) and not keeps_quorum(known, node.name, down):
             raise OperationError(
                 f"{node.label} must restart {reason}, but the cluster would lose its quorum while "
@@ -130,7 +132,8 @@ class RollingRestart:
             return obstacle
         lagging = self._lagging()
         for node in (node for node in self._nodes if node.name not in (name, *lagging, *self._down)):
-            with contextlib.suppress(AdminError):  # the leader may not know yet that its disk is new
+            # Ask each node itself too: the leader may not know yet that one has come back with an empty disk.
+            with contextlib.suppress(AdminError):
                 own = node.ask_status()
                 if own.role == "learner" or own.commit_index < (self._committed or 0):
                     lagging[node.name] = f"{node.name} is catching up"

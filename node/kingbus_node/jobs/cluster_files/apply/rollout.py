@@ -106,6 +106,7 @@ class Rollout:
         with locked(directory):
             rollout = cls(ClusterFiles(directory), observer, options or RolloutOptions())
             rollout.files.refuse_conflicts()
+            # Scheduled backups are on while that option file exists.
             if rollout.files.hosts and rollout.files.read(Path(layout.BACKUP_LOGIN)) is not None:
                 add_backup_units(rollout.files)  # the directory of an earlier release lacks them
             rollout._find_nodes(client)
@@ -185,7 +186,8 @@ class Rollout:
         files = self.files
         if node.reads_directory:
             return None
-        # A node that does not say which file it reads has run from here if its data is here. --start installs it.
+        # A node does not say which file it reads if it is down or of an old release. If its data is in this directory,
+        # it has been tried from here, and only --start installs it on its host.
         if node.reads is None and not self._options.start and (node.configuration.parent / layout.TRIAL_DATA).is_dir():
             return None
         is_local = len(files.hosts) == 1 and is_this_machine(node.host)
@@ -206,6 +208,7 @@ class Rollout:
         for host, delivery in changed:
             names = [*delivery.difference.send, *delivery.difference.remove]
             self._observer.note(f"{host} also gets an earlier change of {_describe(delivery, names)}.")
+        # A node of an old release cannot reload, so even a routine command restarts it.
         for node in (node for node in self.nodes if node.is_old and node.delivery is not None):
             if self._is_running(node) and (reason := _restart_reason(node, is_preview=True)):
                 self._observer.note(f"{node.label} will restart {reason}.")
@@ -312,7 +315,7 @@ class Rollout:
         The staged files stay for `_commit`, unless a check fails, or the caller wants only the check and says
         `discard`.
         """
-        # On a new machine, the check needs the node's user, which would be a change.
+        # A mere check leaves out new machines, which have no configuration: it would create the node's user there.
         deliveries = [one for _, one in changed if not discard or one.found.configuration is not None]
         self._observer.check_interrupt()
         with contextlib.ExitStack() as staged:
@@ -346,7 +349,7 @@ class Rollout:
         files.write()
         for note in files.notes:
             self._observer.note_once(note)
-        if files.hosts:
+        if files.hosts:  # ``env`` has the hosts' addresses, so it exists only after ``kingbus setup``
             scripts.write_environment(files)
         if written := haproxy.write_configuration(files):
             self._observer.note(written)
@@ -389,13 +392,16 @@ class Rollout:
         running = [node for node in self.nodes if self._is_running(node)]
         for node, problem in zip(running, in_parallel(self._reload_one, running), strict=True):
             if problem:
+                # The node may not respond because its new settings move the admin API, which takes a restart.
                 if node.delivery is not None and node.delivery.record.new_settings and self._may_restart(node):
-                    reasons[node.name] = "for its new settings"  # which may include the admin API's address
+                    reasons[node.name] = "for its new settings"
                 else:
                     self.unreached[node.label] = Message(
                         f"{node.label} has the files, but did not reload them: ", problem
                     )
             elif reason := _restart_reason(node):
+                # `apply` asks the user to restart a node that runs from the directory. A routine command leaves any
+                # other restart that an earlier edit needs to ``config apply``.
                 if node.delivery is None or self._may_restart(node):
                     reasons[node.name] = reason
                 else:
@@ -446,14 +452,15 @@ def _restart_reason(node: DirectoryNode, *, is_preview: bool = False) -> str:
     """
     delivery = node.delivery
     unsent: Sequence[str] = ()
-    keys = list(node.waiting)
+    keys = list(node.waiting)  # the settings that the node has read, but cannot apply while it runs
     if is_preview and delivery is not None and delivery.difference.send:
         unsent = delivery.difference.send
         keys += filter(needs_restart, delivery.changed_keys)
     if keys:
         return f"for {', '.join(dict.fromkeys(keys))}"
-    if delivery is None:
+    if delivery is None:  # it runs from the cluster's directory, so no record tells what has changed since its start
         return "if its settings have changed, because its release cannot reload them" if node.is_old else ""
+    # `new_settings` and `new_unit` say that those were installed, and that the node may have started before that.
     if node.is_old and (delivery.record.new_settings or CONFIGURATION in unsent):
         return "for its new settings, which its release cannot reload"
     if delivery.record.new_unit or layout.UNIT in unsent:
@@ -476,7 +483,7 @@ def _briefly(names: Sequence[str]) -> list[str]:
 def _summary(host: str, delivery: Delivery) -> str:
     """Return the step that announces a host's delivery."""
     difference = delivery.difference
-    if delivery.found.configuration is None:
+    if delivery.found.configuration is None:  # a new machine
         return f"Install the files on {host}"
     parts = []
     if difference.send:

@@ -252,7 +252,7 @@ def _write(path: Path, servers: Sequence[Address], nodes: Sequence[Address], *, 
         if updated := update(path.read_bytes().decode(errors="surrogateescape"), servers, nodes):
             text = updated
             note = f"{path} has changed. If you use HAProxy, install that file and reload it."
-        else:
+        else:  # a person has removed or renamed a list of servers, so write a fresh file beside theirs
             note = f"{path} is left as it is, because Kingbus cannot find its lists there. Compare it with {path}.new."
             path = path.with_name(f"{HAPROXY}.new")
     content = text.encode(errors="surrogateescape")
@@ -285,7 +285,9 @@ def update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> s
 
 
 def _amended(text: str) -> str:
-    """Apply the `_AMENDMENTS` that a file lacks. Skip one if a line of it was edited: its rules work only together."""
+    """Apply the `_AMENDMENTS` that a file lacks. Skip one if a person has edited a line that it replaces, because its
+    rules work only together.
+    """
     for sign, replacements in _AMENDMENTS.items():
         lines = text.splitlines(keepends=True)
         if sign not in text and replacements.keys() <= {line.strip() for line in lines}:
@@ -306,12 +308,14 @@ def _repair(lines: list[str]) -> None:
     options = words("defaults") | words("nodes")
     if "ssl" in options and not options & {"sni-auto", "no-sni-auto"}:
         add("nodes", _NO_SNI)
-    if any(line.startswith("# Kingbus file format") for line in lines):  # if it lacks the rest, a person has removed it
+    # A file with this line has had the other settings. If it lacks one, a person has removed that.
+    if any(line.startswith("# Kingbus file format") for line in lines):
         return
     for section in ("source", "nodes"):
         if "init-addr" not in words("defaults") | words(section):
             add(section, _MISSING_HOSTS)
     keywords = {word for number in _section(lines, "global") for word in lines[number].split()[:1]}
+    # Give up root unless the file chooses an account itself, or has an option that may need root.
     if not (keywords & {"user", "uid", "group", "gid"} or _words(lines) & _NEEDS_ROOT):
         add("global", _DROP_ROOT)
     lines.insert(0, _FORMAT)
@@ -334,7 +338,10 @@ def _section(lines: Sequence[str], name: str) -> list[int]:
 
 
 def _server_lines(lines: Sequence[str], section: str) -> dict[int, str]:
-    """Return the names of a section's servers by line number, except those that a person has named."""
+    """Return the names of a section's servers by line number.
+
+    Kingbus names a server HOST:PORT. One with any other name is a person's, and is left out.
+    """
     return {
         number: server[1]
         for number in _section(lines, section)

@@ -48,8 +48,9 @@ def write_environment(files: ClusterFiles) -> None:
     first = files.hosts[0]
     ca = top / first / layout.PEER / CA_CERTIFICATE
     common = top / layout.CERTIFICATES / CA_CERTIFICATE
+    # Prefer the cluster's own copy of the CA, unless the host's certificates come from another CA.
     if ca.is_file() and common.is_file() and ca.read_bytes() == common.read_bytes():
-        ca = common  # it outlasts the host
+        ca = common  # it stays when that host is removed
     variables = {
         "KINGBUS_ADMIN": ",".join(_url(files, host) for host in files.hosts),
         "KINGBUS_ADMIN_CA_FILE": ca,
@@ -81,7 +82,7 @@ def _ending(files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], sha
         everyone = ",".join(_url(files, host) for host in hosts)  # in the given order, unlike the environment's
         init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {shlex.quote(everyone)}"
         text += f"kingbus leader show >/dev/null 2>&1 || {init}\n"
-    if joining:
+    if joining:  # none for a cluster of one host, or for hosts that are only reinstalled
         addresses = [str(Address(host, shared.raft_port)) for host in joining]
         text += f"kingbus members add {shlex.join(addresses)}\n"
     text += _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED

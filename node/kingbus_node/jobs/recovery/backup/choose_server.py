@@ -41,7 +41,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         raise OperationError(
             "cannot choose a server", cause=_as_clause(error), advice="Or name one with --from"
         ) from error
-    if cluster.by_position:
+    if cluster.by_position:  # the archive has the source's binlog positions, which a replica's dump would not have
         note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
         return cluster.source, context.login
     # A replica with `tables` gets the binlogs through a table filter, so it lacks rows.
@@ -96,6 +96,7 @@ def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collec
     if command := unfinished_command(session):
         unfinished = command.suggestion
         raise OperationError(Message(unfinished, " has not finished on it"), Reason.UNFINISHED)
+    # A filtered replica has got only some tables. A doubt is any other recorded reason why a server may lack rows.
     if filtered := cluster.find_filtered(session):
         raise OperationError(Message("it ", filtered.describe("Use another server")), Reason.FILTERED)
     if doubt := cluster.find_doubt(session):

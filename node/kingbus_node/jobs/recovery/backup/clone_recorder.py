@@ -42,7 +42,11 @@ class _Link:
     """A connection that speaks the clone protocol. Methods raise ServerError and MySQLError."""
 
     def __init__(self, login: Login, address: Address, watcher: Queries | None = None) -> None:
-        """Only the link that carries the data has a `watcher`."""
+        """Log in, and switch to the clone protocol.
+
+        `watcher` is the session that watches the clone. It is given for the link that carries the data, and not for the
+        short ones that only send an acknowledgement.
+        """
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
             connection.query(f"SET SESSION net_write_timeout = {2 * MAX_STALL + 1:.0f}, wait_timeout = {_SILENCE}")
@@ -174,13 +178,16 @@ class CloneRecorder:
         link.send(bytes([Command.EXECUTE]))
         while payload := link.receive(part[size:]):
             size += HEADER + len(payload)
-            if payload[0] != Answer.DATA:
+            if payload[0] != Answer.DATA:  # a descriptor, which announces a stage or the data that follows
                 descriptor = clone.parse_descriptor(bytes(payload), locator)
-                if descriptor.is_encrypted and not encrypted:  # before its key reaches the store
+                # The checks found no encrypted data, so nothing ensures that keys are protected. Stop before this one
+                # reaches the store.
+                if descriptor.is_encrypted and not encrypted:
                     raise OperationError(f"a table on {self._address} was encrypted during the clone. Try again")
                 # A descriptor that names no stage leaves the current one.
                 self._stage = descriptor.stage or self._stage
-                if descriptor.ack:  # on a new connection, because one that is idle for hours may be dropped
+                # The donor waits for this command. Send it on a new connection: one that idles for hours may be lost.
+                if descriptor.ack:
                     with contextlib.closing(_Link(self._login, self._address)) as side:
                         side.ask(descriptor.ack)
                         side.leave()

@@ -73,7 +73,7 @@ class _Running(NamedTuple):
     chunks: Iterator[bytes | memoryview]
     before: ExecutedSet
     after: Callable[[], _Moment]
-    anchor: Anchor | None = None  # if those do not say what it has
+    anchor: Anchor | None = None  # the binlog position of a dump, if GTIDs do not say what it has
     dump: Dump | None = None
 
 
@@ -140,7 +140,8 @@ def _attempt_backup(
     login = context.login
     catalog = await_archive(context, request.server)
     kind = request.kind
-    # A backup of a named server needs no cluster.
+    # A backup of a named server needs no cluster. Unless the user has also named a node, one at the default address may
+    # be unrelated, and is not asked.
     client = context.client if request.server is None or context.client.url != DEFAULT_URL else None
     if request.server:
         address = request.server
@@ -176,7 +177,9 @@ def _attempt_backup(
         if output.dump is not None:
             assert output.dump.fingerprints is not None
             fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
-            if parts.parts > 1 and outline.unread_at is None:  # a single part is read as quickly
+            # An outline lets a restore skip parts, so one part needs none. With `unread_at`, it is incomplete, because
+            # some statement could not be assigned to a table.
+            if parts.parts > 1 and outline.unread_at is None:
                 outline_parts = store.write_outline(backup_id, outline.encode()).parts
             warnings += [*output.dump.warnings, *output.dump.omissions]
         # The server may have had transactions that were not archived yet when the backup began.
@@ -236,7 +239,7 @@ def _check_server(
 ) -> _Checked:
     """Raise OperationError unless the archive's binlogs can roll a backup of the server forward."""
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
-    by_position = end.metadata.by_position
+    by_position = end.metadata.by_position  # the cluster follows its source by file and position, not by GTID
     if by_position:
         _require_dump(kind)
     with contextlib.closing(login.connect(address)) as connection:
@@ -259,6 +262,7 @@ def _check_server(
         gtids = read_gtids(connection)
         is_replica = bool(read_channels(connection))
         is_writable = read_access(connection).mode is AccessMode.READ_WRITE
+        # Only the source's filters keep changes out of the archive.
         filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
     if by_position:
         refuse_unless_source(address, identity, end)
@@ -267,7 +271,8 @@ def _check_server(
         known = _with_current_marks(end, client) if client is not None and is_replica else end
         check_gtids(address, identity, gtids, known, is_replica=is_replica, is_writable=is_writable)
     warnings: list[Text] = []
-    # UNPROVEN means that nothing could be compared with the archive, as on a replica that was just filled.
+    # UNPROVEN means that nothing could be compared with the archive, as on a replica that was just filled. That is
+    # worth a warning only if the archive has transactions.
     if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
         warnings.append(describe_unproven(address))
     if filters:
@@ -296,7 +301,7 @@ def _with_current_marks(end: LogState, client: AdminClient) -> LogState:
     # If the cluster does not answer, the archive's list has to do.
     with contextlib.suppress(AdminError):
         current = log_state(client.serving()).metadata
-        if current.cluster_uuid == end.metadata.cluster_uuid:
+        if current.cluster_uuid == end.metadata.cluster_uuid:  # the node may belong to another cluster
             return replace(end, metadata=end.metadata | Metadata.filtered_replicas.to(current.filtered_replicas))
     return end
 
@@ -316,9 +321,10 @@ def check_gtids(
     gtids = server.data_position(is_replica=is_replica)
     if gtids.flavor is not end.flavor:
         raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+    # A filtered replica has got only some tables. A doubt is any other recorded reason why a server may lack rows.
     if filtered := find_filtered(end.metadata, identity.key):
         raise OperationError(Message(f"{address} ", filtered.describe("Use another server")), Reason.FILTERED)
-    may_be_source = is_writable and not is_replica
+    may_be_source = is_writable and not is_replica  # the archive may not have its promotion yet
     if not may_be_source and find_doubt(end.metadata, identity.key):
         raise OperationError(
             f"{address} may lack rows of the source, so it must not be backed up",
@@ -344,6 +350,7 @@ def check_gtids(
         )
     if not gtids and end.executed:
         raise OperationError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
+    # The source once ran without GTIDs. Only a GTID from after that time shows that a server has those transactions.
     if end.metadata.may_lack_anonymous(gtids):
         raise OperationError(
             f"{address} has no GTID that follows the source's transactions without one, so it may lack them. Use the "

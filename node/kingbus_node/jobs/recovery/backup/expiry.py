@@ -91,6 +91,7 @@ def expire_binlogs(
         needs = [
             _backup_need(catalog, item, ranges)._replace(advice=advice.get(item.id))
             for item in kept
+            # A backup of another archive in the same bucket needs none of these binlogs.
             if item.state is not BackupState.OTHER_ARCHIVE
         ]
         readers = _read_readers(context.client, catalog)
@@ -100,7 +101,8 @@ def expire_binlogs(
         )
         # Among equal needs, one without advice wins: following the other's advice would free nothing.
         need = min(needs, key=lambda need: (need.start, need.advice is not None))
-        # The entry before the file stays too: a node reads the GTIDs that it reports as purged from there.
+        # The entry before the file stays too: a node reads the GTIDs that it reports as purged from there. Nothing is
+        # deleted if all binlogs are needed, or if the archive has no object with that entry.
         if need.file is None or (first := catalog.lookup(need.start - 1)) is None:
             return Expiry(0, need.file, need.who, advice=need.advice)
         if not context.dry_run:
@@ -135,7 +137,7 @@ def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence
         rest = [Range(Point(state, 0), until)]
         return _is_at_or_before(state, end) and roll_forward(least, rest, archives).range is not None
 
-    start = since.state.index + 1
+    start = since.state.index + 1  # the first entry of the unbroken range. The backup needs nothing before that
     return _need_where(
         catalog, who, lambda state: state.index < start or has_all_before(state), start, until.state.index
     )
@@ -147,7 +149,7 @@ def _reader_need(catalog: ArchiveCatalog, reader: Replica, served: Sequence[Binl
     A disconnected one may have lost the last `MARGIN` bytes that it was sent, so it needs the files that have those.
     """
     who = f"the reader {reader.id}" if reader.connected else f"the disconnected reader {reader.id}"
-    if reader.file is None:
+    if reader.file is None:  # nothing has been sent to it, as when it has just connected or was refused
         return _Need(f"{who}, whose position is unknown")
     sent = FilePosition(reader.file, reader.position or 0)
     place = sent
@@ -168,12 +170,15 @@ def _reader_advice(reader: Replica) -> Message | None:
 
 
 def _is_at_or_before(state: LogState, position: FilePosition) -> bool:
+    """Return whether the log in this `state` has not gone past `position`. That includes a log without a file yet."""
     return (reached := file_position(state)) is None or position.reaches(reached)
 
 
 def _need_where(catalog: ArchiveCatalog, who: str, has: Callable[[LogState], bool], low: int, high: int) -> _Need:
     """Find the last object, among the entries `low` to `high`, before which `who` has all of the log, and return the
     binlog file in which it begins. `has` tests that for the state at an object's start.
+
+    If there is no such object, or it precedes the log's first file, `who` needs all binlogs.
     """
     found = catalog.last_object(lambda obj: has(LogState.from_json(obj.snapshot)), low, high)
     file = None if found is None else LogState.from_json(found.snapshot).file
@@ -189,17 +194,23 @@ def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]
     url = catalog.bucket.url
     name = catalog.parts[-1].name
     is_there = status.archive is not None and (status.archive.url or "").rstrip("/") == url.rstrip("/")
+    # The cluster may have no archive, upload to another URL, or write another archive in the same bucket.
     if not is_there or find_archive(client) != name:
         raise OperationError(
             f"the cluster at {client.url} does not upload to the archive {name} in {url}, so its readers are not the "
             "ones that count. Check --admin and archive.url"
         )
-    # A disconnected reader counts if it has asked for binlogs, unless those are purged already.
+    # A disconnected reader counts if it has asked for binlogs: it was sent a `file`, or was refused with an `error`. It
+    # does not count if the reason is that its binlogs are purged already.
     return [one for one in status.replicas if one.connected or ((one.file or one.error) and not one.needs_purged)]
 
 
 def _check_other_archives(catalog: ArchiveCatalog, end: LogState) -> None:
-    """Raise OperationError if another cluster may read or write a part of this archive."""
+    """Raise OperationError if another cluster may read or write a part of this archive.
+
+    A cluster that continues an earlier cluster's archive adds a part, which is a directory of its own in the bucket. So
+    any other directory is either an earlier part of ours, or another archive, which may have our parts as its own.
+    """
     ours = [part.name for part in catalog.parts]
     others = {name: _part_alone(catalog, name) for name in catalog.bucket.directories() if name != ours[-1]}
     newest = {name: found for name, other in others.items() if (found := other.newest()) is not None}
@@ -223,9 +234,11 @@ def _check_earlier_cluster(
     `newest` is that cluster's last object, and `theirs` the state after it. `end` is the state of this archive.
     """
     name = catalog.parts[part].name
+    # An object without arrival times has the time of its log's last event instead.
     uploaded = max((at for _, at in newest.times), default=0) / 1000 or theirs.timestamp  # Unix seconds
     if time.time() - uploaded < _GONE_AFTER:
         raise OperationError(f"the earlier cluster that wrote {name} has uploaded within a day, and may still run")
+    # That cluster has stored entries beyond the one at which the next part took over.
     has_gone_on = newest.last >= catalog.parts[part + 1].first
     if has_gone_on and not _includes(end, theirs):
         raise OperationError(
@@ -236,6 +249,7 @@ def _check_earlier_cluster(
 
 def _includes(ours: LogState, theirs: LogState) -> bool:
     """Return whether our log has all the transactions of another cluster's."""
+    # A log without GTIDs has a file and position, or None before its first file. Any other has GTIDs.
     if isinstance(position := theirs.position, FilePosition):
         return has_position(ours, position)
     return position is None or (position.flavor is ours.flavor and not compare(position, ours).errant())
@@ -245,6 +259,7 @@ def _stop_serving(client: AdminClient, served: Sequence[Binlog], needed: str) ->
     """Purge the files before `needed` that only the archive has. ``storage.retention`` decides about the others."""
     start = FilePosition(needed, 0)
     oldest = next((one for one in served if not one.archived or FilePosition(one.name, 0).reaches(start)), None)
+    # There is nothing to purge if the first file must stay. `held` counts the files that a connected reader needs.
     if oldest is not None and oldest is not served[0] and client.purge(oldest.name, None).held:
         raise OperationError("a reader that needs them has just connected. Run the command again")
 

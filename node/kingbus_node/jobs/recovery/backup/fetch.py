@@ -33,6 +33,7 @@ def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
             Reason.BACKUP,
             advice=Message("Use ", suggest("restore --into")),
         )
+    # Name all parts in cold storage, such as S3 Glacier, before any output, so that one thaw is enough.
     if cold := find_cold(bucket, islice(part_names(backup), backup.parts)):
         raise ThawNeededError(bucket.url, cold)
     return store.read(backup)

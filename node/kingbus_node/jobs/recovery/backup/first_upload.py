@@ -48,11 +48,11 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
             if _has_binlog(catalog := context.open_archive()):
                 return catalog
         except NoArchiveError as error:
-            if not is_expected and waited >= _UNCONFIRMED_WAIT:
+            if not is_expected and waited >= _UNCONFIRMED_WAIT:  # nothing suggests that an upload is coming
                 raise
             if status is not None and status.parcels:  # the number of objects that it has uploaded
                 raise _uploaded_elsewhere(context, status) from error
-        if status is not None and status.trouble:
+        if status is not None and status.trouble:  # the leader reports why its uploads fail
             raise OperationError(Message("the cluster cannot upload its first binlog: ", status.trouble), Reason.BACKUP)
         context.observer.note_once(f"There are no binlogs in {url} yet. Waiting for the first upload …")
     raise OperationError(
@@ -64,7 +64,7 @@ def _uploaded_elsewhere(context: JobContext, status: ArchiveStatus) -> Operation
     """Return the error for a cluster that has an archive, but not where this command looks."""
     missing = "archive"
     advice = "Check the prefix in archive.url"
-    if context.archive_name:
+    if context.archive_name:  # the user has given --archive
         missing += f" {context.archive_name}"
         advice += ", and --archive"
     url = context.archive_config.archive.url

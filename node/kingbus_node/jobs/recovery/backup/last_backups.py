@@ -31,6 +31,7 @@ def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence
     """Return the reason to keep a backup, as a clause that can follow "because"; None if it can be deleted."""
     if item.backup is None:
         return f"its manifest cannot be read, so it may still be needed: {item.problem}"
+    # A bucket can hold several archives. Ours has a part for each cluster that has written to it.
     if all(part.name != item.backup.archive for part in catalog.parts):
         return f"it belongs to the archive {item.backup.archive}, whose cluster may need it"
     others = [other for other in listed if other.id != item.id and other.state is BackupState.USABLE]
@@ -59,9 +60,10 @@ def lost_period(item: ListedBackup, listed: Sequence[ListedBackup]) -> tuple[flo
     if not starts:
         # No other usable backup leads into the same unbroken binlogs.
         return since, until
+    # The others restore everything from the earliest of their starts, so only the time before that is lost.
     return (since, min(starts)) if since < min(starts) else None
 
 
 def _last_entry(item: ListedBackup) -> int:
-    """Return the last log entry up to which the binlogs after a backup are unbroken."""
+    """Return the last log entry up to which the binlogs after a backup are unbroken; 0 if none roll it forward."""
     return 0 if item.range is None else item.range.until.state.index

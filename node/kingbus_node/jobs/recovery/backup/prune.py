@@ -79,6 +79,7 @@ def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) ->
     advice: dict[str, Text] = {}
     for item in kept:
         text: Text
+        # `surplus_backups` spares a usable backup beyond `keep` only if it is the newest of its kind.
         if item.id in beyond_keep and item.backup is not None:
             kind = item.backup.kind
             text = f"It is the newest usable {kind} backup, so it stays until you take another {kind} backup."

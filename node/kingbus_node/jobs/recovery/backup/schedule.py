@@ -34,6 +34,7 @@ def recent_backup(catalog: ArchiveCatalog, request: BackupRequest, period: float
 def own_client(config: Config) -> AdminClient:
     """Return a client for the node with this configuration, on its own host."""
     admin = config.admin
+    # An admin API that listens on loopback has no URL for other machines, but this host can reach it.
     url = admin_url(config, admin.listen) or f"{'http' if admin.tls.cert is None else 'https'}://{admin.listen}"
     return AdminClient([url], admin.token_file, admin.tls.ca)
 
@@ -41,6 +42,7 @@ def own_client(config: Config) -> AdminClient:
 def find_archive(client: AdminClient) -> str | None:
     """Return the name of the archive to which a cluster uploads, if there is one. Raises AdminError."""
     stored = LogState.from_json(json.loads(client.serving().log)).metadata.archive
+    # `foreign` means that the cluster has found another history at its archive's URL, and stores nothing there.
     return None if stored is None or stored.foreign else stored.parts[-1].name
 
 

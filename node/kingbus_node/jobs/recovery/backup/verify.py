@@ -30,11 +30,12 @@ def verify_archive(
         return
     stop = math.inf if until is None else until
     yield from check.run(catalog, 1 if since is None else _first_entry(catalog, since), stop)
+    # `check.ranges` are the unbroken ranges of binlogs that were found, oldest first. Their times are in milliseconds.
     begins = check.ranges[0].since if check.ranges else None
     if begins is None or (begins.at > 1000 * stop):
         check.problems += 1
         yield "Problem: the archive has no usable binlogs of that time"
-    elif since is not None and begins.at > 1000 * since:
+    elif since is not None and begins.at > 1000 * since:  # the binlogs cover only the later part of that time
         yield f"Not checked: the time before {format_time(begins.at)}, of which no usable binlogs were found"
     ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if (since or 0) <= _started(key) < stop]
     yield from _verify_backups(catalog, check, list_backups(catalog, check.ranges, ids=ids), is_whole=False)
@@ -58,9 +59,11 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
     if earlier is None:
         # No object is known to have arrived before that time, so begin with the log's first entry.
         return 1
+    # The next object has that time. If it is missing, corrupt or cold, the file of the `earlier` one has to do.
     file = LogState.from_json((catalog.readable(earlier.last + 1) or earlier).snapshot).file
     start = 1 if file is None else file.start_index
-    holder = catalog.readable(start) or catalog.last_object(lambda _: True, 1, start)  # a gap there must show
+    # If the start of that file cannot be read, begin at the object before it, so that the gap is reported.
+    holder = catalog.readable(start) or catalog.last_object(lambda _: True, 1, start)
     return 1 if holder is None else holder.first
 
 
@@ -68,7 +71,7 @@ def _skip_cold(catalog: ArchiveCatalog, check: Verification, backup_id: str, nam
     """Count the cold objects of a backup, and return its line of the report."""
     cold = partial(ColdObjectError, catalog.bucket.url)
     check.cold += len(names)
-    if check.on_cold is not None:
+    if check.on_cold is not None:  # the user has given --list-cold
         for name in names:
             check.on_cold(cold(name).location)
     return f"Not checked: backup {backup_id}: {ColdRun(cold(names[0]), cold(names[-1]), len(names))}"
@@ -88,6 +91,7 @@ def _verify_backups(
             continue
         damage = item.problem if item.state is BackupState.DAMAGED else ""
         try:
+            # A backup that is known to be damaged is not read, nor is one of another archive in the same bucket.
             if item.backup is not None and item.state not in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
                 deque(store.read(item.backup), maxlen=0)  # reads and checks each part, and keeps none
                 deque(store.read_outline(item.backup), maxlen=0)
@@ -112,11 +116,12 @@ def _verify_backups(
 
 def _describe_intact(item: ListedBackup, *, is_whole: bool) -> Text:
     """Return the line for a backup without damage. `is_whole` says that all of the archive's binlogs were read."""
-    if item.state is BackupState.UNLOADABLE:
+    if item.state is BackupState.UNLOADABLE:  # the test restore of ``backup verify`` has failed
         return Message(f"Backup {item.id} is intact, but failed its last verification: ", item.problem)
     if item.restorable is not None:
         since, until = (format_time(round(1000 * at)) for at in item.restorable)
         return f"Backup {item.id} restores any time from {since} to {until}"
+    # The binlogs that it needs may be among those that were not read.
     if not is_whole and item.state is not BackupState.OTHER_ARCHIVE:
         return f"Backup {item.id} is intact, but the binlogs of this range alone do not roll it forward"
     return Message(f"Backup {item.id} cannot be rolled forward: ", item.problem)

@@ -145,12 +145,13 @@ class RewindChild:
         task = self._task
         login = replace(Login.of_node(self._task.admin), tag=self._task.tag)
         with contextlib.closing(DbaSession(login, task.server, _LogObserver(task), job=Job.INSPECT)) as session:
-            # Some are needed only after the undo, when it would be too late to stop.
+            # Some privileges are needed only after the undo, when it would be too late to stop.
             if missing := session.grants.missing(rewind_privileges(session.dialect)):
                 raise privilege_refusal(session.grants, login.user, task.server, Job.REWIND, missing)
             session.take_on(Job.REWIND)
             server = ReturningServer(session, self._leader, self._cluster())
-            if held := _why_left_alone(server):  # it has been locked only now
+            # The leader chose the server before this process locked it, and much may have changed in between.
+            if held := _why_left_alone(server):
                 return held
             comparison = SourceComparison(server, login, accept_differences=False)
             try:
@@ -159,7 +160,8 @@ class RewindChild:
                 advice = Message("Then run ", suggest("source rejoin", task.server, "--rewind"))
                 return RejoinDecision(RejoinState.REFUSED, str(error), advice)
             except CannotUndoError as error:
-                session.value("SELECT 1")  # a server that is going down refuses all kinds of things
+                # A server that shuts down can cause any refusal. Then this query fails, and the leader tries again.
+                session.value("SELECT 1")
                 if is_passing(error):  # `_work` then handles it as a failure of this attempt
                     raise
                 return _refused(server, error)
@@ -184,7 +186,7 @@ class RewindChild:
 
 
 def is_passing(refusal: CannotUndoError) -> bool:
-    """Return whether a refusal is about the moment, and not about the server's data."""
+    """Return whether a refusal has a temporary cause, such as a lock timeout, so that a later attempt may succeed."""
     cause = refusal.__cause__
     # An UnprovableError means that the source could not be read for the comparison.
     return isinstance(refusal, UnprovableError) or (isinstance(cause, QueryError) and cause.code in _PASSING_ERRORS)
@@ -196,13 +198,14 @@ def _refused(server: ReturningServer, refusal: CannotUndoError) -> RejoinDecisio
 
 
 def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
-    """Return why the server is not the leader's to rewind, if it is not."""
+    """Return why the leader must not rewind the server, as the decision to record; None if it may."""
     session = server.session
     if server.status.is_drained:  # an administrator has drained the server, and is about to stop it
         return RejoinDecision(RejoinState.WAITING, "it is drained", "Restart it")
-    command = unfinished_command(session)
+    command = unfinished_command(session)  # None unless an interrupted command has left its journal on the server
     if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).is_rebuilt:
         command = Command.REBUILD  # after its copy, a rebuild keeps the same record as a rewind
+    # The leader can continue a rewind. Any other command is for the user who began it to finish.
     if command is not None and command is not Command.REWIND:
         reason = Message(command.suggestion, " has not finished on it")
         return RejoinDecision(RejoinState.REFUSED, reason, "Run that again")

@@ -27,7 +27,7 @@ class ChangedRows:
 
     def add(self, change: RowChange) -> bool:
         """Add the next change. Return False if it cannot follow the others, which means that one was not logged."""
-        if change.before is not None:
+        if change.before is not None:  # an update or a delete
             row = self._take(change.table.values(change.before))
             if row in self.after:  # an earlier change has written this row
                 self.after.remove(row)
@@ -35,9 +35,9 @@ class ChangedRows:
                 return False
             else:
                 self.before.add(row)
-        if change.after is not None:
+        if change.after is not None:  # an insert or an update
             row = self._take(change.table.values(change.after))
-            if row in self.after:
+            if row in self.after:  # an earlier change has written this row, and no logged one has removed it
                 return False
             self.after.add(row)
         return True

@@ -55,7 +55,7 @@ def _imported_gtids(server: Queries, cluster: ClusterView) -> GtidSet:
 
     Its own purged GTIDs do not count: those are ordinary errant transactions, which were logged once.
     """
-    if not (purged := read_gtid_purged(server)):
+    if not (purged := read_gtid_purged(server)):  # all its GTIDs are in its binlogs, or it is a MariaDB
         return GtidSet()
     errant = GtidSet.expect(compare(purged, cluster.state).errant())
     return errant - errant.written_by(read_identity(server).name)
@@ -90,6 +90,7 @@ class DiscardedData:
         for address in dict.fromkeys(filter(None, (self._cluster.source, self._options.donor))):
             try:
                 with closing(DbaSession(self._source_login, address, job=Job.INSPECT)) as other:
+                    # From this machine, the source's address may lead to another server than it does from the nodes.
                     if address == self._cluster.source:
                         check_identity(other.connection, self._cluster.source_identity.key)
                     return _read_contents(other), ""
@@ -103,7 +104,7 @@ class DiscardedData:
         address = self._session.address
         if not (self._databases or self._tables):
             return
-        if self._source_error:
+        if self._source_error:  # then everything on the server counts as missing from the source
             note(
                 Message("The source cannot be read (", self._source_error, f"), so these may exist only on {address}:")
             )
@@ -113,7 +114,7 @@ class DiscardedData:
             tables = list_some(sorted(str(table.table) for table in self._own[name]))
             note(f"  the database {name} ({tables or 'no tables'})")
         for table in self._tables:
-            if table.database not in self._databases:
+            if table.database not in self._databases:  # the others were listed with their database
                 note(f"  the table {table}")
 
     def refuse_if_unlogged(self, saved: Iterable[Transaction] = ()) -> None:
@@ -129,7 +130,7 @@ class DiscardedData:
         unexplained = self._unexplained_tables(saved)
         if imported:
             sign = f"it has the GTIDs {imported} of an imported dump, and the source lacks them"
-        elif not unexplained:
+        elif not unexplained:  # a former source, but binlogs account for every table that only it has
             return
         elif self._source_error:
             sign = "it was a source, and its tables cannot be checked until the present source can be read"
@@ -159,6 +160,7 @@ class DiscardedData:
             keys = set(map(key, explained))
             return [table for table in tables if keys.isdisjoint((key(table), key(table._replace(table=None))))]
 
+        # A name without a table stands for a whole database. That must not explain all the tables in it.
         creating = (one for one in saved if any(statement.startswith(_CREATING) for statement in one.statements))
         left = without(self._tables, (table for one in creating for table in one.tables if table.table))
         # If the source cannot be read, every table seems to be missing there, and the log cannot explain that.
@@ -176,6 +178,7 @@ class DiscardedData:
         lines = [f"{address} may hold data that is in no binlog: {sign}. Nothing was deleted."]
         if self._own:
             lines += ["To save all its databases, run:", f"  {self._dump(list(self._own))} > saved-{name}.sql"]
+        # Only a database that the source is known to lack can be loaded there without replacing any of its tables.
         if (missing := [one for one in self._databases if one in suspects]) and not self._source_error:
             client = self._client(self._session.dialect.client_programs[0], self._source_login, self._cluster.source)
             lines += [
@@ -198,7 +201,8 @@ class DiscardedData:
 
     def _client(self, program: str, login: Login, server: Address) -> str:
         """Return the start of a shell command that runs a client program with a login, on the user's machine."""
-        # A remote job runs in a pod, whose files the user's machine does not have.
+        # A remote job runs in a pod, whose files the user's machine does not have. A login has no `file` unless an
+        # option file gives every client program that login, and even then the file need not exist.
         if self._context.is_remote or login.file is None or not login.file.is_file():
             account = [f"--user={login.user}"]
             if login.password:
@@ -220,12 +224,14 @@ def _changed_since(gtids: ServerGtids, cluster: ClusterView, session: DbaSession
 
     def watch(statement: Statement, name: str, start: FilePosition) -> None:
         has_gtid = name != str(start)  # a transaction without a GTID is named by its position
+        # Statements that the server has executed itself cannot explain why its tables differ from the source's.
         if has_gtid and gtids.lacks(executed_from_json(cluster.flavor, name)):
             changed.update(change.table for change in changed_tables(statement) if change.table.table)
             if removal := read_removal(statement):
                 changed.update(removal.tables)
 
     lacking = _lacking_ranges(gtids, cluster)
+    # There is nothing to search if the server lacks no transaction, or no served binlog has any that it lacks.
     if lacking and (first := next(cluster.client.binlogs_from(gtids=lacking), None)):
         session.observer.step("Look in the cluster's binlogs for statements that have dropped or renamed them")
         runs = ServedBinlogs(cluster.client).read_from(FilePosition(first.name, FIRST_POSITION), None)

@@ -90,7 +90,7 @@ def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, loca
             problem = error
         try:
             transactions = read_transactions(_chunks(spool))
-        except BinlogError as error:
+        except BinlogError as error:  # a copied event is damaged
             transactions = []
             problem = _unreadable(session, error)
         are_last = not any(transaction.may_change_data for transaction in transactions[: reader.followed])
@@ -126,10 +126,11 @@ class _Block:
 
     def join(self, first: int, last: int) -> bytes:
         """Return the events `first` to `last` without the framing of their packets."""
+        # A large event spans several packets, so it ends where the next event begins, or else with the block.
         end = int(self.events.packet[last + 1]) if last + 1 < len(self.events) else len(self.packets)
         packets = self.packets[int(self.events.packet[first]) : end]
         payloads = (packets & np.uint32(OFFSET_MASK)).astype(np.int64) + PACKET_HEADER
-        has_status = packets < CONTINUATION
+        has_status = packets < CONTINUATION  # only an event's first packet begins with a status byte
         return join_ranges(self.buffer, payloads + has_status, payloads + packet_lengths(self.buffer, packets))
 
 
@@ -181,15 +182,17 @@ class _Reader:
         """Return the binlog files from the one in which the errant transactions begin."""
         files: list[_File] = []
         after = self._status.gtids.executed
-        for head in read_binlog_heads(self._session):
+        for head in read_binlog_heads(self._session):  # newest first
             files.insert(0, _File(head.name, head.size, head.before, after))
-            if not self._log.errant(head.before):
+            if not self._log.errant(head.before):  # no earlier file has an errant transaction
                 break
             after = head.before
         return files
 
     def _read_from_hint(self, files: list[_File], locate: Locate) -> bool:
-        """Read from the server's last own transaction that the cluster has. Return whether that found them all."""
+        """Try the shortcut of reading from the server's last own transaction that the cluster has, at the offset that
+        the cluster knows for it. Return whether that found all errant transactions.
+        """
         gtid = self._log.last_own(self._status.gtids, self._status.identity)
         # The cluster has none of the server's own transactions, or errant ones could precede the last of them.
         if not gtid:
@@ -205,7 +208,8 @@ class _Reader:
         # The offset saves nothing, or cannot be one of this file, or cannot be requested.
         if not FIRST_POSITION < offset < min(first.size, _OFFSET_LIMIT):
             return False
-        with contextlib.suppress(BinlogError, DumpError):  # the cluster may have got it from another server
+        # The offset is wrong for this file if the cluster got that transaction from another server.
+        with contextlib.suppress(BinlogError, DumpError):
             self._read_files(files, offset, gtid)
             if self._has_all():
                 return True
@@ -218,7 +222,7 @@ class _Reader:
         return False
 
     def _read_files(self, files: list[_File], position: int, expected: str = "") -> None:
-        """Read `files`, the first from `position`, where the transaction `expected` must begin."""
+        """Read `files`, the first from `position`. If that is a hint, `expected` is the GTID that must be there."""
         for file in files:
             # A file without errant transactions is read only to learn whether another transaction follows them.
             if not self._is_followed or not is_same(self._log.errant(file.after), self._log.errant(file.before)):
@@ -236,10 +240,11 @@ class _Reader:
 
     def _has_reached_end(self, file: _File) -> bool:
         """Return whether all that follows in a file is the torn tail that MariaDB leaves after a crash."""
-        if self._session.dialect.truncates_crashed_binlog:
+        if self._session.dialect.truncates_crashed_binlog:  # MySQL's crash recovery removes such a tail
             return False
         if self._last is None:  # no whole transaction was read, so the file must have none
             return is_same(file.after, file.before)
+        # The last whole transaction that was read must be the file's newest in its replication domain.
         after = MariadbState.expect(file.after)
         return all(
             other.sequence <= last.sequence
@@ -262,8 +267,10 @@ class _Reader:
         with closing(self._blocks(file.name, position)) as blocks:
             for block in blocks:
                 bounds = tracker.feed(block.buffer, block.events)
+                # A file's first block begins with the event that tells how to decode the others.
                 if block.events.type[0] == EventType.FORMAT_DESCRIPTION:
                     self._spool.write(block.join(0, 0))
+                # After a jump to a hinted offset, check the GTID of the first transaction that begins there.
                 if expected and len(bounds.groups):
                     row = int(bounds.groups.index[0])
                     if gtid_text(block.join(row, row), bool(bounds.checksummed[row])) != expected:
@@ -273,7 +280,7 @@ class _Reader:
                 if self._is_followed and self._has_all():  # nothing later in the binlog can change the result
                     return
                 done += int(block.events.size.sum())
-                if file.size - position > _CHUNK:
+                if file.size - position > _CHUNK:  # a short read needs no progress report
                     self._session.observer.progress(f"Read {file.name}", min(done, file.size), file.size)
 
     def _copy(self, block: _Block, bounds: Boundaries, *, is_errant: bool) -> bool:
@@ -282,12 +289,12 @@ class _Reader:
         A transaction can span blocks. `is_errant` says whether the one that began before this block is errant, and the
         result says the same of the one that goes on after it.
         """
-        count = len(bounds)
+        count = len(bounds)  # the transactions that end in this block; none in the middle of a large one
         if count:
             self._last = self._gtids(bounds, count - 1)
         # This is a shortcut for a block without any errant transaction.
         if not self._log.errant(bounds.groups.gtids()):
-            if count:
+            if count:  # a transaction that is not errant follows all that were copied so far
                 self.followed = self._copied
             return False
         for number, (start, end) in enumerate(zip(bounds.starts.tolist(), bounds.ends.tolist(), strict=True)):
@@ -321,7 +328,8 @@ class _Reader:
         with short_dump(connection, FilePosition(name, position), timeout=QUERY_TIMEOUT, tick=session.tick) as dump:
             for buffer, packets in dump.blocks():
                 events = Events.gather(buffer, packets)
-                # The sender announces each file with a ROTATE.
+                # The server announces each file with a ROTATE: this one at the start of the first block, and later the
+                # next. The events between those two are this file's, and a block may have none of them.
                 rotates = events.packet[events.type == EventType.ROTATE].tolist()
                 first = 0 if has_begun else rotates.pop(0) + 1
                 own = packets[first : rotates[0] if rotates else None]

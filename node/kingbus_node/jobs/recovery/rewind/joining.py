@@ -55,7 +55,7 @@ class Joiner:
 
     def check_catch_up(self, kept: ServerGtids, progress: RejoinProgress) -> None:
         """Raise CannotUndoError unless replication would give the server all that it lacks."""
-        # A blank server has no GTIDs, and is no replica.
+        # A blank server has no GTIDs, and is no replica. In a later phase, an earlier run has left it like that.
         is_blank = not (kept.executed or kept.applied) and self._server.status.upstream is None
         if progress.phase is RejoinPhase.NOT_STARTED and is_blank and is_empty(self._session):
             raise CannotUndoError(
@@ -69,12 +69,14 @@ class Joiner:
             raise CannotUndoError(
                 f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
             )
-        # `is_recorded` means that the cluster's metadata lists the server as a filtered replica.
+        # A filtered replica has got only some tables from the cluster. `is_recorded` means that the cluster's metadata
+        # lists the server as one.
         if (filtered := self._cluster.find_filtered(self._session)) and filtered.is_recorded:
             raise CannotUndoError(
                 f"{self._address} is a filtered replica of the user {filtered.user}, so it lacks rows",
                 Obstacle.FILTERED,
             )
+        # A crash has cost a former source some of its own transactions, which it must get back from the cluster.
         if self._needs_other_id(kept, progress):
             self._check_lost_writes(self._lost_writes(kept, progress), progress.phase)
             self.require_account()
@@ -132,7 +134,7 @@ class Joiner:
             progress = self._set_gtids(kept, progress)
         if self._needs_other_id(kept, progress):
             progress = self._change_server_id(progress)
-        if self._cluster.has_failover:
+        if self._cluster.has_failover:  # the server becomes a candidate, which must keep pace with the source
             set_up_parallel_apply(session)
         self._attach()
         self.lag = catch_up(session, self._cluster)
@@ -140,7 +142,8 @@ class Joiner:
         if progress.record.other_id and not session.can_persist:
             self._restore_server_id(progress)
         compare()  # while the journal keeps the server from being promoted or copied
-        # A run that was killed before its first record has left an empty journal.
+        # A run that was killed before its first record has left an empty journal. A placeholder is a database with the
+        # journal's name that a server with a mark keeps for the sake of earlier releases, and must stay.
         has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") and not has_placeholder(session)
         # A server that had nothing to undo and needed no other server_id has no journal.
         if progress.phase is RejoinPhase.JOINING or has_journal:
@@ -185,14 +188,16 @@ class Joiner:
             # With `provisioning`, the leader leaves the server_id and the fence to this command.
             session.perform(lambda: self._leader.rejoin(provisioning=True), self._show_leader_statements)
             return
-        if managed.upstream() is not None:  # it may have a name, or read from the source by position
+        # An existing channel is not reused: it may have a name, or read from the source by position.
+        if managed.upstream() is not None:
             managed.reset_replication()
-        if session.dialect.has_separate_position:  # which lacks the server's own writes
+        if session.dialect.has_separate_position:  # MariaDB's gtid_slave_pos lacks the server's own writes
             position = quote(str(read_gtids(session).highest()))
             session.run(f"SET GLOBAL {session.dialect.position_variable} = {position}")
         attach(session, self._cluster, self._account)
 
     def _show_leader_statements(self) -> None:
+        """Show in a dry run the statements with which the leader would point the server at the cluster."""
         self._server.managed.set_read_only()
         self._session.run(*self._server.check.statements)
 
@@ -206,7 +211,8 @@ class Joiner:
         change(session, {"server_id": record.server_id})
         managed.start_replication()
         self.lag = catch_up(session, self._cluster)
-        if not session.dialect.has_server_uuid:  # the cluster would keep binlogs for a replica with the other server_id
+        # The cluster knows a MariaDB replica by its server_id, and would keep binlogs for the temporary one.
+        if not session.dialect.has_server_uuid:
             session.wait_for_changes(lambda: self._leader.forget(f"server-{record.other_id}"), _FORGET_WAIT)
 
     def _hand_over(self) -> None:

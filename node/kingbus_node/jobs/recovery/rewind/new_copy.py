@@ -61,7 +61,8 @@ class NewCopy:
         if file is not None:  # the user has given --source-defaults-file, which has a login for the copied accounts
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()
-        # A clone of a running server is new, and has yet to be compared with its donor.
+        # A clone of a running server has the present passwords, and must stay unchanged until it has been compared with
+        # its donor. Any other copy may be of an older backup.
         if FillReport.read(self._session).proof is not Proof.CLONED:
             adopt_source_passwords(
                 self._session, self._session.login, self._cluster.source, self._server.check.accounts
@@ -89,6 +90,8 @@ def adopt_source_passwords(session: DbaSession, login: Login, source: Address, u
     try:
         with contextlib.closing(login.connect(source)) as connection:
             wanted = [account for user in users for account in read_credentials(connection, user)]
+        # Only an account that exists on both servers with the same authentication plugins is changed. Its `methods`
+        # have the hashes of its passwords.
         outdated = [
             account
             for account in wanted
@@ -100,7 +103,7 @@ def adopt_source_passwords(session: DbaSession, login: Login, source: Address, u
             session.observer.step(f"Copy the source's present password of {names} to {session.address}")
             statements = [statement for account in outdated for statement in copy_passwords(session, account)]
             run_while_read_only(session, *allowing_hashes(session.variables(), statements))
-    except ServerError as error:  # most copies have the right passwords
+    except ServerError as error:  # only a warning, because most copies have the right passwords
         session.observer.note(
             Message(
                 f"Warning: the nodes' passwords on {session.address} may be out of date (",

@@ -99,6 +99,7 @@ class RejoinProgress:
             # A rebuild has its own journal while it loads the copy, and writes this record only afterwards.
             phase = RejoinPhase.COPYING if unfinished is Command.REBUILD else RejoinPhase.NOT_STARTED
             return cls(phase, RejoinRecord())
+        # `with_gtids` clears that field once the server has got the GTIDs of its data.
         phase = RejoinPhase.JOINING if record.executed is None else RejoinPhase.SETTING_GTIDS
         return cls(phase, record)
 

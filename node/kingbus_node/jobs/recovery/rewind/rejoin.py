@@ -65,7 +65,7 @@ class RejoinOutcome:
         else:
             done = f"{server} has no errant transactions."
         sentences: list[Text] = [done, f"It is a replica of the cluster, {describe_lag(self.lag)}."]
-        if result.where_saved:
+        if result.where_saved:  # a server without errant transactions had none to save
             sentences.append(result.where_saved)
         if self.marks:  # a mark says that the server differs from the source, or has not been compared with it
             gravest = self.marks[0]
@@ -101,7 +101,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
         run = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
         if request.rebuild:
             return _rebuild(context, run, server, fill)
-        source_login = logins[-1]
+        source_login = logins[-1]  # that of --source-defaults-file, or else the only one
         return _rewind(run, server, SourceComparison(server, source_login, accept_differences=fill.accept_differences))
 
 
@@ -120,7 +120,7 @@ def _rewind(run: RejoinRun, server: ReturningServer, comparison: SourceCompariso
         run.rewind(comparison)
     except CannotUndoError as error:
         advice = rebuild_advice(error, server.address, server.cluster)
-        if run.result.where_saved:
+        if run.result.where_saved:  # a difference from the source is found only after they were saved and undone
             advice = Message(run.result.where_saved, " ", advice)
         refusal = Problem(error.obstacle, f"cannot rewind {server.address}", cause=error.problem, advice=advice)
         return RejoinOutcome(replace(run.result, action=Action.REFUSED), comparison.report, refusal=refusal)
@@ -143,14 +143,14 @@ class _LeaderClient:
     def locate(self, gtid: str) -> tuple[int, int] | None:
         try:
             found = self._client.find_gtid(gtid)
-        except AdminError:
+        except AdminError:  # the cluster does not have that transaction, or does not respond
             return None
         return int(found.file.rpartition(".")[2]), found.position
 
     def forget(self, replica: str) -> bool:
         try:
             self._client.forget_replica(replica)
-        except AdminError:
+        except AdminError:  # for example, the replica still counts as connected. The caller asks again
             return False
         return True
 

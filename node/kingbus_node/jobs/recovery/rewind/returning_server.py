@@ -141,6 +141,7 @@ class ReturningServer:
         """Return why the server may be in other use, or belong to another cluster, to follow its address; or ''."""
         status = self.status
         upstream = status.upstream
+        # Something other than the cluster reads the server's binlog, such as a replica. Each item is a message.
         if status.other_readers and not self._await_no_readers():
             return status.other_readers[0]
         # `upstream` describes the server's replication, and is None if it is no replica.
@@ -151,6 +152,7 @@ class ReturningServer:
             return ""  # an earlier run has checked its data, or it has none
         if problem := self._why_data_not_ours():
             return problem
+        # A former source may be writable, as after its restart, and `settle` fences it.
         if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
             return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
         return ""
@@ -163,12 +165,15 @@ class ReturningServer:
         """Return why the server's GTIDs do not show that its data is this cluster's, or ''."""
         status = self.status
         gtids = status.gtids
+        # `applied` is MariaDB's gtid_slave_pos. This replica has data, but has not received a transaction yet.
         if status.upstream is not None and not gtids.executed and not gtids.applied:
             return (
                 "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
                 "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
             )
-        imported = read_gtid_purged(self.session)  # a rebuild protects those: see `discarding`
+        # MySQL's gtid_purged may come from a loaded dump, so it does not tell who has written to the server. A rebuild
+        # protects such data: see `discarding`.
+        imported = read_gtid_purged(self.session)
         logged = gtids.executed.beyond(imported) if imported else gtids.executed
         writers = logged.writers() | gtids.applied.writers()
         has_only_own_gtids = writers <= {status.identity.name}
@@ -207,6 +212,7 @@ class ReturningServer:
                 f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
                 Reason.IN_USE,
             )
+        # Turning semi-sync off completes the waiting commits. Their clients are gone, so none sees a success.
         if read_semi_sync(self.session).is_enabled:
             managed.disable_semi_sync()
         managed.set_read_only()  # waits for the commits
@@ -221,14 +227,17 @@ class ReturningServer:
         # A server that is still fenced and has semi-sync on is treated as a source, even if it has a channel.
         is_half_demoted = status.access.is_fenced and status.semi_sync.is_enabled
         is_replica = status.upstream is not None and not is_half_demoted
+        # Applications have no reason to write to a replica, or to a server that has never been the source.
         if is_replica or not self.check.was_source:
             return False
         is_closed = status.access.is_fenced and status.access.is_read_only
         return not is_closed or self._attracts_applications()
 
     def _attracts_applications(self) -> bool:
-        """Return whether applications would write to this fenced server during a rewind. To find out, allow what the
-        rewind allows, while semi-sync holds every commit. It stays that way if there are any.
+        """Return whether applications would write to this fenced server during a rewind.
+
+        Applications with an administrator's privileges pass the fence, and a rewind turns super_read_only off. To find
+        them, turn it off now, while semi-sync holds every commit. If there are any, both settings stay that way.
         """
         semi_sync = self.status.semi_sync
         managed = self.managed
@@ -261,8 +270,10 @@ class ReturningServer:
 
     @contextlib.contextmanager
     def paused(self, *, fence: bool = False) -> Iterator[None]:
-        """Stop all that writes to the server, and update `status`. If the block fails, start it again. Also do so, and
-        raise OperationError, if the server has gained errant transactions.
+        """Stop the applier and all other writes to the server, and update `status`.
+
+        Raises OperationError if the server has gained errant transactions meanwhile. After that or any other failure,
+        also of the block, the server gets its settings and its applier back. After a success, it stays stopped.
         """
         session = self.session
         status = self.status
@@ -278,7 +289,7 @@ class ReturningServer:
                 session.after_changes(managed.await_killed)
             if status.semi_sync.is_enabled:  # or its applier would wait for an acknowledgement
                 managed.disable_semi_sync()
-            if channel is not None:
+            if channel is not None:  # it is a replica whose applier runs
                 session.run(session.dialect.stop_replica(channel.name, "SQL_THREAD"), timeout=_STOP_TIMEOUT)
             managed.stop_writes()
             session.after_changes(self.inspect)  # a replica has applied more of the log meanwhile
@@ -287,7 +298,9 @@ class ReturningServer:
             yield
         except Exception:  # also the leader's refusal, whose type is its own choice
             try:
+                # A server may lack some of these: MariaDB has no super_read_only, and semi-sync may not be installed.
                 change(session, {name: variables[name] for name in _PAUSED_SETTINGS if name in variables})
+                # The applier still runs if the failure came before it was stopped.
                 if channel is not None and self._applying_channel() is None:
                     session.run(session.dialect.start_replica(channel.name, "SQL_THREAD"))
                 if must_fence:
@@ -301,8 +314,9 @@ class ReturningServer:
         return next((channel for channel in read_channels(self.session) if channel.applying), None)
 
     def delete_channel(self) -> None:
-        """Keep a restart from replicating from wherever the GTIDs are then. No refusal may follow: the channel's
-        password cannot be read, so it cannot be put back.
+        """Delete the server's replication channel, if it has one, so that a restart cannot replicate from wrong GTIDs.
+
+        No refusal may follow: the channel's password cannot be read, so the channel cannot be put back.
         """
         if self.status.upstream is not None:
             self.managed.reset_replication()
@@ -328,7 +342,9 @@ class ReturningServer:
         self.session.run(*self.allow_own_writes(allow=True), *statements, *self.allow_own_writes(allow=False))
 
     def end_dumps(self) -> None:
-        """End the dumps that were left when the server was cut off. MariaDB 11 resets no binlog that is being read."""
+        """Kill the binlog dump threads that were left when the server was cut off from its readers. MariaDB 11 resets
+        no binlog that is being read.
+        """
         for reader in read_binlog_readers(self.session):
             with contextlib.suppress(QueryError):  # it has just ended
                 self.session.run(f"KILL {reader.id}")

@@ -64,6 +64,7 @@ class SourceComparison:
 
     def check_possible(self, affected: AffectedTables) -> None:
         """Raise CannotUndoError if an undo would depend on a comparison that cannot be made."""
+        # A doubt says why the undo alone may leave wrong rows, as after a cascade that is not in the binlog.
         if affected.doubt is not None and (problem := self._why_unavailable()):
             raise UnprovableError(
                 f"{affected.doubt.text}, so it must be compared with the source, but {problem}. {_OTHER_LOGIN}",
@@ -82,9 +83,11 @@ class SourceComparison:
             channel = ReplicaChannel(self._session, default=True)
             # If no table is affected, the undo cannot be the cause of the applier's error.
             status = None if affected.is_empty else channel.status()
+            # There is no status either if the failure came before the channel was created.
             if status is None or status.applier_error.code not in _ROW_CONFLICTS:
                 raise
             code, text = status.applier_error
+            # With parallel apply, the channel's own error only says that a worker has failed.
             cause = f"{(channel.worker_error() or text).rstrip('. ')} (error {code})"
             set_mark(self._session, Mark.DIFFERS)
             self.report.proof = Proof.DIFFERS
@@ -108,7 +111,8 @@ class SourceComparison:
         names = open_memory_tables(self._session)
         if not names:
             return AffectedTables()
-        if problem := self._why_unavailable():  # no mark: it would bar the successor of a source that has lost them too
+        # The server gets no mark. That would keep it from replacing a failed source, which has lost those rows too.
+        if problem := self._why_unavailable():
             listed = list_some(sorted(map(str, names)), _SHOWN)
             self._session.observer.note(f"Not compared, though a restart empties MEMORY tables: {listed}: {problem}.")
             return AffectedTables()
@@ -167,7 +171,8 @@ class SourceComparison:
             return []
         verdict = self._verdict(names)
         self.report.tables += verdict.tables
-        if verdict.uncompared:  # they have no snapshot, so a busy one would keep the server from ever being a candidate
+        # This sets no mark. Such tables have no snapshot, so a busy one would keep the server from being a candidate.
+        if verdict.uncompared:
             self._session.observer.note(f"Not compared: {_summary(verdict.uncompared)}.")
         return verdict.differences
 
@@ -194,9 +199,12 @@ class SourceComparison:
         self._session.observer.note(f"Accepted these differences: {_summary(differences)}.")
 
     def _leave_uncompared(self, affected: AffectedTables, problem: str) -> None:
-        """Mark the server. Fail instead if its rows may well be wrong, so that it is not opened to clients."""
+        """Mark the server as not compared. Fail instead if its rows may well be wrong, so that it stays closed to
+        clients.
+        """
         session = self._session
-        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo.
+        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo, and
+        # the mark that an earlier comparison has found a difference.
         if not self._accepts and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
             raise OperationError(
                 f"{self._address} cannot be compared with the source, so it is no candidate: {problem}. Run the same "

@@ -114,7 +114,8 @@ class RejoinRun:
             raise CannotUndoError(
                 f"{self._address} has no transaction in common with the cluster", Obstacle.NO_COMMON_GTID
             )
-        # An undo deletes the replication channel, so check before any change that a new one can be made.
+        # An undo deletes the replication channel, so check before any change that a new one can be made. Commits that
+        # wait for a semi-sync acknowledgement may turn out to be errant once `settle` has ended them.
         if server.status.commits_waiting or server.errant:
             joiner.require_account()
         server.settle()
@@ -131,6 +132,7 @@ class RejoinRun:
 
     def _open_memory_tables(self) -> None:
         """Make a restarted server log now that its MEMORY tables are empty, which adds errant transactions."""
+        # The result is empty if the server has no such tables. A dry run does not open them.
         if self._session.after_changes(lambda: open_memory_tables(self._session)):
             self._server.inspect()
             if self._server.errant:
@@ -144,7 +146,7 @@ class RejoinRun:
             self._observer.note("The real run goes on with what those commits turn out to have changed.")
             return
         with self._list_errant() as errant:
-            if errant.problem is not None:
+            if errant.problem is not None:  # the binlog cannot be read, or lacks some of them
                 raise errant.problem
             self._joiner.check_catch_up(server.without_errant, progress)
             self._check_undo()
@@ -191,7 +193,7 @@ class RejoinRun:
                     Obstacle.NOT_LAST, f"{self._address} has applied other transactions after its errant ones"
                 )
             comparison.check_possible(affected)
-            if undo.rows:
+            if undo.rows:  # transactions that changed no data leave nothing to try
                 self._observer.step("Try the undo, and roll it back")
                 self._session.run(*server.allow_own_writes(allow=True))
                 undo.rehearse(self._session)
@@ -212,7 +214,9 @@ class RejoinRun:
         self._session.run(*server.allow_own_writes(allow=True), *journal.create(self._session))
         try:
             undo.apply(self._session, [record.statement()])
-        except CannotUndoError as error:  # a failure, and no refusal: the channel is gone
+        except CannotUndoError as error:
+            # The rows have changed since the rehearsal. A refusal would mean that the server is as it was, but its
+            # channel is gone, so this is reported as a failure.
             cleanup = () if had_journal else journal.delete(self._session)
             server.write(*cleanup)  # which also turns super_read_only on again
             advice = "It has changed since the trial, and no longer replicates. Run the same command again"
@@ -224,10 +228,12 @@ class RejoinRun:
     def rebuild(self, copy: NewCopy) -> None:
         """Replace the server's data, and rejoin. If an interrupted run has loaded a good copy, go on with that."""
         command = unfinished_command(self._session)
+        # Once a rebuild has loaded its copy, it keeps its record under the name of a rewind.
         record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None
         earlier = RejoinProgress.of(record, command)
         if self._can_keep_copy(earlier, copy):
-            with contextlib.suppress(CannotUndoError):  # nothing was changed, and a new copy helps
+            # If that copy can no longer catch up, as after a purge, nothing was changed, and a new copy is loaded.
+            with contextlib.suppress(CannotUndoError):
                 kept = self._resume(earlier)
                 self._joiner.join(kept, earlier, copy.compare)
                 return
@@ -259,7 +265,8 @@ class RejoinRun:
         kept = server.log.with_copy(position)
         progress = RejoinProgress.of(RejoinRecord(origin=copy.origin))
         progress = progress.with_data(server.status.gtids.executed, kept, self.result)
-        if not self._session.dialect.has_separate_position:  # the position, which `fill` has set, is all its GTIDs
+        # `fill` has given a MySQL all its GTIDs. A MariaDB has only got gtid_slave_pos, and `join` sets the rest.
+        if not self._session.dialect.has_separate_position:
             progress = progress.with_gtids()
         server.write(progress.record.statement())
         self._joiner.join(kept, progress, copy.compare)
@@ -273,10 +280,11 @@ class RejoinRun:
         server = self._server
         server.settle()
         self.result.errant_gtids = server.errant_text
-        has_own_data = not earlier.is_rebuilt
+        has_own_data = not earlier.is_rebuilt  # otherwise it only has the copy that an earlier run has loaded
         # Commits can still be waiting in a dry run, and then their transactions cannot be read.
         if self.result.errant_gtids and not server.status.commits_waiting:
             with self._list_errant() as errant:
+                # Unlike a rewind, a rebuild goes on if the binlog is unreadable or lacks some of them.
                 if errant.problem is not None and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
                     self._observer.note(Message("Not all of them can be saved: ", errant.problem, "."))
                 copy.confirm(errant.transactions, has_own_data=has_own_data)
@@ -286,7 +294,9 @@ class RejoinRun:
             copy.confirm(has_own_data=has_own_data)
         server.isolate(fence=True)
         server.end_dumps()
-        if earlier.record.other_id and not self._session.can_persist:  # the new record will not know its own server_id
+        # An earlier run has given the server a temporary server_id. Take that back, because the new record will not
+        # know its own. A server with SET PERSIST keeps the other one.
+        if earlier.record.other_id and not self._session.can_persist:
             change(self._session, {"server_id": earlier.record.server_id})
 
     # Both
@@ -295,10 +305,11 @@ class RejoinRun:
         """Get the server ready to join after an interruption, and return the GTIDs of its data."""
         self._observer.note(f"An earlier run has not finished on {self._address}. This one continues it.")
         is_setting_gtids = progress.phase is RejoinPhase.SETTING_GTIDS
+        # Until the GTIDs have been set, only the record knows which of them describe the data.
         kept = self._recorded_gtids(progress.record) if is_setting_gtids else self._server.without_errant
         self._joiner.check_catch_up(kept, progress)
         self.result = progress.result
-        if is_setting_gtids:
+        if is_setting_gtids:  # nothing may write or replicate while the GTIDs are replaced
             self._joiner.require_account()
             self._server.isolate()
         return kept
@@ -309,6 +320,7 @@ class RejoinRun:
         flavor = self._session.dialect.flavor
         before = executed_from_json(flavor, record.before)
         kept = executed_from_json(flavor, record.executed or "")
+        # The interrupted run may have stopped after the reset of the GTIDs, before it, or after it set the new ones.
         is_unchanged = not gtids.executed or is_same(gtids.executed, before) or is_same(gtids.executed, kept)
         if not is_unchanged and not self._has_gained_no_data(before, kept):
             raise CannotUndoError(
@@ -324,7 +336,7 @@ class RejoinRun:
         if not server.status.gtids.executed.covers(before) or not is_same(server.without_errant.executed, kept):
             return False
         with read_errant(self._session, server.status, server.log, server.leader.locate) as errant:
-            if errant.problem is not None:
+            if errant.problem is not None:  # some of them cannot be read, so they may have changed data
                 return False
             with_changes = (transaction for transaction in errant.transactions if transaction.may_change_data)
             return all(_is_among(transaction.gtid, before) for transaction in with_changes)

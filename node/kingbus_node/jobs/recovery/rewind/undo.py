@@ -50,7 +50,7 @@ class Undo:
         Changes nothing. Raises CannotUndoError and ServerError.
         """
         for transaction in transactions:
-            if transaction.refusal is not None:
+            if transaction.refusal is not None:  # its events show that it cannot be undone, as for DDL
                 raise transaction.refusal
         affected = _affected_by_filters(session)  # also without changes: a filter leaves empty transactions
         changes = [change for transaction in transactions for change in transaction.changes]
@@ -172,6 +172,7 @@ def _affected_by_changes(
             # A change hides no cascades if foreign_key_checks was off, or if MySQL has logged them as row events.
             unlogged_cascades = cascades[table.name] if change.hides_cascades else ()
             for cascade in unlogged_cascades:
+                # `child` is None if the table with the foreign key is unknown. Then all tables are compared.
                 if cascade.child not in children and cascade.acts_on(change):
                     children.add(cascade.child)
                     text = f"a change of {table.name} may have cascaded to {cascade.child or 'other tables'}"
