@@ -19,6 +19,7 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
             "older",
             reason,
         )
+    # The dump is from a MySQL before 8.0, and the server runs 8.0 or later.
     if not session.dialect.can_use_system_tables(version):
         raise OperationError(
             f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "

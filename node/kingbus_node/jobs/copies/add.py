@@ -77,6 +77,7 @@ def backup_or_source(
     If the user has named no copy, and no backup fits, the donor is the source. It is not a candidate, because that
     could not be promoted while it is being copied.
     """
+    # The user has given none of --from, --backup and --archive.
     if not (fill.donor or fill.backup or fill.archive):
         try:
             check(fill)

@@ -40,9 +40,11 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     file_id = LogState.from_json(obj.snapshot).file_id
     # An object can have 100,000 entries. Those before the first bytes that look like the GTID need no decoding.
     start = data.find(struct.pack("<QI", gtid.sequence, gtid.domain))
+    # The object does not have the transaction.
     if start < 0:
         return
     for at, header in headers_in(data):
+        # Only DATA entries have binlog events, and the object may go on beyond `end`.
         if header.kind != Kind.DATA or header.index > min(last, obj.last):
             continue
         if header.flags & Flag.FILE_START:
@@ -50,6 +52,7 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
         # Files before `history` are from before the last reset of the log.
         if file_id >= history and at + header.size > start:
             entry, _ = decode(data, at)
+            # An event that is larger than a packet continues in further ones, which start no event.
             for packet in entry.packets[entry.packets < CONTINUATION].tolist():
                 event = bytes(event_of(memoryview(entry.payload), packet))
                 yield EventBlock(event, [0, len(event)])

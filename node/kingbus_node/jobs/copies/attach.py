@@ -82,6 +82,7 @@ def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | No
 
     Return None if it may, or else why this machine could not try it.
     """
+    # --node-ca names a file on the replica's host, and this command may run on another.
     if account.ca and not Path(account.ca).is_file():
         return f"this machine lacks {account.ca}"
     tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
@@ -135,6 +136,7 @@ def attach(
     change(session, {"replica_net_timeout": str(timeout)}, persist=True)
     changes_nodes = len(nodes) > 1
     options = _channel_options(session, account, timeout, changes_nodes=changes_nodes)
+    # With a single node there is none to change to, so any list from an earlier setup is only emptied.
     if has_list:
         options["CONNECTION_AUTO_FAILOVER"] = int(changes_nodes)
         _replace_node_list(session, nodes if changes_nodes else ())
@@ -206,9 +208,10 @@ def make_read_only(session: DbaSession) -> None:
 
 
 def catch_up(session: DbaSession, cluster: ClusterView) -> float:
-    """Wait until the server is connected, has applied what the cluster has now, and is current or stops gaining on the
-    source. Return 0, or in that last case its lag in seconds. Raises OperationError at any error of replication, and if
-    the server then has an errant transaction.
+    """Wait until the server is connected and has caught up with the cluster, and return 0.
+
+    If it stops gaining on a busy source before that, return its lag in seconds. Raises OperationError at any error of
+    replication, and if the server then has an errant transaction.
     """
     session.observer.step(f"Wait until {session.address} has caught up")
     return session.after_changes(lambda: _await_cluster(session, cluster), assumed=0.0)
@@ -257,6 +260,7 @@ class _CatchUp(Follower):
         self._total = 0 if isinstance(goal, FilePosition) else goal.count_beyond(read_position(session))
 
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        """Give up at once if a node has rejected the login. After any other failure, let the server retry a while."""
         code, error = status.receiver_error
         if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
             cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
@@ -267,6 +271,7 @@ class _CatchUp(Follower):
             )
 
     def _report(self, status: ChannelStatus, position: Position) -> None:
+        # The source has no GTIDs, so the missing transactions cannot be counted.
         if isinstance(position, FilePosition) or isinstance(self._goal, FilePosition):
             file, offset = status.applied
             self._session.observer.progress(f"Catching up, in {file}", offset, 0)

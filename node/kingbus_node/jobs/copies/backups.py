@@ -80,8 +80,10 @@ def choose_backup(
 
     Raises OperationError if no backup fits, ColdBackupError if one in cold storage may, and StoreError.
 
+    :param wanted: the id that the user has given with --backup, or that of the dump which an earlier run was loading
     :param find_start: raises OperationError for a backup that does not fit
     :param if_none: the start of the error's text if no backup fits
+    :param goal: the target of a restore. A new replica has none, because it goes on to follow the running cluster
     :param clone_login: the login that the server must accept after a clone's restart. Without it, only dumps count
     """
     search = _BackupSearch(catalog, session, wanted, find_start, goal, clone_login)
@@ -148,15 +150,20 @@ class _BackupSearch(Generic[_Start]):
 
     def explain_failure(self, if_none: Text) -> OperationError:
         """Return the error for a search that has found no backup."""
+        # Thawing may make that backup usable, which is better advice than that none fits.
         if self._unjudged is not None:
             return self._unjudged
+        # `run` raises any other refusal of a named backup, so this one was not found in the archive.
         if self._wanted is not None:
             advice = Message("see ", suggest("backup list"))
             return OperationError(f"there is no backup {self._wanted}", Reason.BACKUP, advice=advice)
         return OperationError(Message.join("\n  ", [if_none, *self._refusals[:_SHOWN]]), Reason.BACKUP)
 
     def _try(self, backup_id: str) -> _Choice[_Start] | None:
-        """Return a backup if it is good enough to end the search. Raises OperationError if it does not fit at all."""
+        """Return a backup if it is good enough to end the search. Raises OperationError if it does not fit at all.
+
+        The first that is cold, and the first that a verification could not load, are only kept as a last resort.
+        """
         try:
             backup = _loadable(self._store, backup_id, takes_clones=self._clone_login is not None)
             if self._cold is not None and self._store.seems_cold(backup, self._session.tick):
@@ -187,6 +194,7 @@ class _BackupSearch(Generic[_Start]):
             item = self._survey.with_parts(item)  # the load would notice a missing part too, but hours later
             if item.state is BackupState.DAMAGED:
                 raise unusable(item)
+        # A failed ``backup verify`` counts against a backup only if there is a choice.
         if self._wanted is None:
             item = with_verifications(item, self._store.verifications(near=[backup.id]))
         state = item.state
@@ -209,7 +217,7 @@ class _BackupSearch(Generic[_Start]):
         if self._why_older:
             self._session.observer.note_once(self._why_older)
             return choice
-        if self._clone_login is None:
+        if self._clone_login is None:  # the caller takes only dumps
             return choice
         clone = _faster_clone(self._catalog, self._store, ids, choice.backup)
         if clone is None:
@@ -241,6 +249,7 @@ def _faster_clone(catalog: ArchiveCatalog, store: BackupStore, ids: list[str], d
         earlier_ids = ids[: ids.index(dump.id)][-_EARLIER:]
         earlier = map(store.get, reversed(earlier_ids))
         clone = next((one for one in earlier if one.kind is BackupKind.CLONE), None)
+        # If the two belong to different archives, or the log was reset between them, their distance is unknown.
         if clone is None or (clone.archive, clone.history) != (dump.archive, dump.history):
             return None
         first = _object_that_reaches(catalog, clone)
@@ -261,11 +270,15 @@ def _object_that_reaches(catalog: ArchiveCatalog, backup: Backup) -> ObjectMetad
         return state.executed is not None and not has_reached(backup.at_least, state.executed)
 
     newest = catalog.newest()
+    # `newest` is None if the archive has no binlogs.
     return newest and catalog.readable(max(1, catalog.bisect(is_later, 1, newest.last) - 1))
 
 
 def is_of_differing_server(backup: Backup, state: LogState) -> bool:
-    """Return whether the server that was backed up differs from the source. Nothing tells since when it does."""
+    """Return whether the cluster has recorded that the server which was backed up differs from the source.
+
+    The record does not say since when, so this holds for all backups of that server.
+    """
     return is_of_replica(backup, state) and find_doubt(state.metadata, _identity_key(backup)) is Doubt.DIFFERS
 
 
@@ -276,6 +289,7 @@ def is_of_replica(backup: Backup, state: LogState) -> bool:
 
 def _identity_key(backup: Backup) -> str:
     """Return the `ServerIdentity.key` of the server that was backed up."""
+    # The manifest has the server_id of a MariaDB server, and the server_uuid of a MySQL server.
     name = backup.server_name
     identity = ServerIdentity(int(name), "") if backup.flavor is Flavor.MARIADB else ServerIdentity(0, name)
     return identity.key
@@ -287,7 +301,10 @@ def unusable(item: ListedBackup) -> OperationError:
 
 
 def _likeliest_first(ids: list[str], goal: BackupGoal | None) -> list[str]:
-    """Order ids from the newest to the oldest, but those that were taken well after the `goal` last."""
+    """Order ids from the newest to the oldest, but those that were taken well after the `goal` last.
+
+    Without a goal, or with one at the archive's end, no backup is too late.
+    """
     end = len(ids)
     if goal is not None and goal.time is not None:
         end = bisect_left(ids, new_backup_id(goal.time)) + _LATER
@@ -305,6 +322,7 @@ def _loadable(store: BackupStore, backup_id: str, *, takes_clones: bool) -> Back
     if backup.kind is BackupKind.CLONE and not takes_clones:
         advice = Message("Choose a dump from ", suggest("backup list"))
         raise OperationError(f"backup {backup_id} is a clone, not an SQL dump", Reason.BACKUP, advice=advice)
+    # ``backup create --command`` has stored the output of the user's own tool, whose format Kingbus does not know.
     if backup.kind is BackupKind.COMMAND:
         advice = Message(
             "Write it out with ",
@@ -319,7 +337,7 @@ def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Lo
     """Return a backup in the form in which it is loaded. Raises OperationError for a clone that is unfit here."""
     if backup.kind is BackupKind.DUMP:
         return as_dump(store, backup)
-    assert login is not None
+    assert login is not None  # without one, `_loadable` has refused the clone
     stored = StoredClone(store, backup, login)
     try:
         obstacle = clone_obstacle(stored, session)

@@ -53,7 +53,8 @@ class CloneGuard:
         self._address = address
         self._limit = limit
         self._states: tuple[str, ...] = ("Waiting for clone",)
-        if read_variables(donor, ["clone_block_ddl"]).get("clone_block_ddl") != "OFF":  # 8.0.27 added the setting
+        # Before 8.0.27, which added the setting, a clone always holds the backup lock, and so blocks DDL.
+        if read_variables(donor, ["clone_block_ddl"]).get("clone_block_ddl") != "OFF":
             self._states += ("Waiting for backup lock",)
         self._since: dict[tuple[int, str], float] = {}
 
@@ -76,7 +77,11 @@ class CloneGuard:
 
 
 class DumpGuard(Background):
-    """Kills a dump's sessions if they block others. It has a thread, because the dump may be stuck in its output."""
+    """Kills a dump's sessions if they block others. It has a thread, because the dump may be stuck in its output.
+
+    Each of the `sessions` records its own locks. Its `current` table is the one that it reads, or waits to read. Its
+    `kept` tables are those that it has read and could not release, as on MariaDB without BINLOG ADMIN.
+    """
 
     _kept_share = _KEPT_SHARE
 
@@ -112,6 +117,7 @@ class DumpGuard(Background):
         with contextlib.ExitStack() as stack:
             server = stack.enter_context(contextlib.closing(self._connect()))
             server.set_timeout(QUERY_TIMEOUT)
+            # MySQL's shortest lock_wait_timeout is one second.
             least = 0 if server.dialect.is_mariadb else 1
             server.query(f"SET SESSION autocommit = 1, lock_wait_timeout = {least}, wait_timeout = {LONGEST_TIMEOUT}")
             stack.pop_all()
@@ -154,10 +160,12 @@ class DumpGuard(Background):
             self._since = {}
             return
         kept = set[str]().union(*(held.kept.copy() for held in own))  # locked until the dump ends
+        # A session of the dump that is itself waiting for its table has no lock on it yet.
         being_read = {
             held.current for held, one in own.items() if held.current and not one.state.startswith(_FOR_TABLE)
         }
         tables = kept | being_read
+        # Try the tables that were blocked at the previous check first, and the others only if those are free again.
         blocked = _find_blocked(server, tables & self._since.keys()) or _find_blocked(server, tables)
         earlier = self._since
         self._since = {table: earlier.get(table, began) for table in blocked}
@@ -170,6 +178,7 @@ class DumpGuard(Background):
                 return
 
     def _explain(self, server: Queries, blocked: str, limit: float, *, is_kept: bool) -> ContentionError:
+        """Return the error for the stopped dump. `is_kept`: the dump had read the table, and could not release it."""
         advice = _ADVICE
         if is_kept:
             advice += f". {kept_locks_advice(server.dialect.skip_binlog_privilege, self._grants)}"
@@ -201,6 +210,7 @@ def _describe_wait(table: str, waiters: Sequence[ServerSession]) -> str:
     name = table.rpartition("`.`")[2][:-1].lower()
     # The others queue behind the first. It may use the table without naming it, as DROP DATABASE does.
     first = max(waiters, key=lambda one: (name in one.statement.lower(), one.seconds), default=None)
+    # Without PROCESS, the process list may not show any of the waiting sessions.
     return f"{'another session' if first is None else _describe(first)} on the table {table}"
 
 

@@ -91,8 +91,10 @@ class StoredClone:
 
 
 def clone_obstacle(donor: DbaSession | StoredClone, recipient: DbaSession) -> Text:
-    """Return why the recipient cannot clone the donor, or ''. Only the recipient can tell that it lacks a plugin's
-    library, which it does before it drops any data. Raises ServerError and StoreError.
+    """Return why the recipient cannot clone the donor, or ''. Raises ServerError and StoreError.
+
+    This does not check that the recipient has the libraries of the donor's plugins. CLONE INSTANCE checks that itself,
+    before it drops any data.
     """
     dialect = Dialect.of(donor.backup.server_version) if isinstance(donor, StoredClone) else donor.dialect
     if not (dialect.can_clone and recipient.dialect.can_clone):
@@ -120,6 +122,7 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[Te
     name = recipient.address
     profile = facts.profile
     yield from _differences(profile, stored.backup.server, recipient)
+    # `at_least` are the GTIDs that the donor had when the backup began.
     if not stored.backup.at_least:
         yield "it has no GTIDs, which tell a finished clone from a failed one"
     if missing := facts.collations - {str(row[0]) for row in recipient.query("SHOW COLLATION")}:
@@ -141,6 +144,7 @@ def _restart_obstacles(profile: DonorProfile, recipient: DbaSession) -> Iterator
     name = recipient.address
     # A server starts its scheduler just before it applies the persisted super_read_only, so an overdue event runs.
     is_due = profile.event_ends is not None and profile.event_ends < time.time() + _EVENT_MARGIN
+    # A server that ignores persisted settings restarts without that super_read_only, and then any event may run.
     may_run = is_due or (profile.has_events and not recipient.can_persist)
     if may_run and _start_value(recipient, "event_scheduler") not in ("OFF", "DISABLED"):
         yield f"{name} could run scheduled events when it restarts. Start it with --event-scheduler=OFF"
@@ -159,7 +163,7 @@ def _has_keyring(server: DbaSession) -> bool:
 
 
 def _start_value(server: DbaSession, name: str) -> str:
-    """Return the value that the server's options give a variable, or '' if it was changed since."""
+    """Return the value that the server's options give a variable, or '' if SET has changed it or that is unknown."""
     variables = server.variables()
     source = server.value(
         "SELECT VARIABLE_SOURCE FROM performance_schema.variables_info "
@@ -182,6 +186,7 @@ def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
         yield f"without clone_ssl_ca, {recipient.address} would not verify the certificate of {donor.address}"
     if not read_position(donor):  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
+    # The donor's scheduler is on, and only super_read_only keeps its events from running.
     has_suspended_events = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
     if has_suspended_events and CLONE.name not in loaded_plugins(donor) and profile.has_events:
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
@@ -202,8 +207,11 @@ def clone(
 ) -> None:
     """Replace the recipient's data, and reconnect its session after the restart, with the donor's login.
 
-    A backup is served at `listen`, and its copy must then pass `bounds_problem`. The `note` of its restart mark is by
-    default its id. Raises CloneFailedError, OperationError, ServerError, StoreError and OSError.
+    A backup is served at `listen`, and the caller must then check its copy with `bounds_problem`. The clone deletes the
+    journal, so a persisted setting records the `command` across the restart. For a backup, it also records the `note`
+    of a restore, or else the backup's id.
+
+    Raises CloneFailedError, OperationError, ServerError, StoreError and OSError.
     """
     try:
         if isinstance(donor, StoredClone):
@@ -213,7 +221,7 @@ def clone(
             mark = journal.mark_restart(command)
             restarts_by_itself = _copy_live(donor, recipient, mark, max_blocking_time)
     except (QueryError, Refused) as error:
-        # The recipient has failed a statement, such as CLONE INSTANCE itself.
+        # The recipient or a running donor has failed a statement, such as CLONE INSTANCE itself.
         name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
         raise CloneFailedError(f"{recipient.address} cannot clone {name}", Reason.LOAD, cause=error) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
@@ -231,6 +239,8 @@ def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
     name = recipient.address
     if not has_reached(position, backup.at_least):
         return f"{name} has restarted without the data of backup {backup.id}. See its error log"
+    # A client has written since the restart, with a GTID or without. The GTIDs that a forced source switch has
+    # abandoned do not count, because Kingbus itself adds them to a copy.
     if not has_reached(with_abandoned(backup.at_most, log), position) or anonymous_binlog(recipient):
         return f"{name} has transactions that backup {backup.id} lacks. Keep all clients away from it"
     return ""
@@ -290,6 +300,7 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
     except BaseException as error:
         with contextlib.suppress(ServerError):  # after a success, the restart does this
             change(recipient, originals)
+        # A part of the backup is damaged. Missing or wrong encryption keys are no damage.
         if isinstance(error, ObjectError) and not isinstance(error, KeysError):
             raise damaged_backup(error) from error
         raise
@@ -322,6 +333,7 @@ def _prepare(recipient: DbaSession, mark: Sequence[str]) -> None:
     for xid in prepared_xa(recipient):  # its locks would keep the clone from dropping the tables
         recipient.run(f"XA ROLLBACK {xid}")
     reset_gtids(recipient)
+    # Only a backup is cloned into a server that ignores persisted settings, and `_restart_obstacles` has checked that.
     if recipient.can_persist:
         recipient.run(*mark)  # first, because its note may say how to undo the rest
         make_read_only(recipient)
@@ -364,7 +376,7 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
                 if guard is not None:
                     with contextlib.suppress(ServerError):  # the clone itself reports a lost donor
                         guard.check(copies_pages=bool(copies_pages))
-                if total:
+                if total:  # 0 until the server has estimated the size, and without performance_schema
                     recipient.observer.progress("Cloning", min(done, total), total)
         except ServerError:
             pass  # it is shutting down. The clone's own result tells why

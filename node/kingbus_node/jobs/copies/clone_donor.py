@@ -41,7 +41,11 @@ class CloneDonor:
     user: Final = "kingbus_clone"
 
     def __init__(self, store: BackupStore, backup: Backup, listen: Address | None, local_host: str) -> None:
-        """`local_host`: this machine's address on a connection to the recipient. Raises StoreError and OSError."""
+        """Start to listen. Raises StoreError and OSError.
+
+        `local_host` is this machine's address on a connection to the recipient. `listen` is the value of --listen, and
+        without it, a free port of `local_host` is used.
+        """
         self.password = secrets.token_hex(16)
         self.logged_in = False
         self.finished = False  # the whole backup was checked and sent
@@ -62,6 +66,7 @@ class CloneDonor:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
             self._listener = addresses.listen(local_host, listen.port, _BACKLOG)  # the address is forwarded here
+        # The recipient cannot connect to a wildcard address.
         host = local_host if listen.host in _ANY else listen.host
         self.address = Address(host, self._listener.getsockname()[1])
 
@@ -122,7 +127,7 @@ class CloneDonor:
             raise errors.error(errors.ErrorCode.SECURE_TRANSPORT_REQUIRED, "A clone backup is sent only over TLS")
         channel.start_tls(self._tls)
         response = parse_handshake(channel.recv_packet(_MAX_COMMAND), offered)
-        if isinstance(response, TlsRequest):
+        if isinstance(response, TlsRequest):  # the client has asked for TLS a second time
             raise errors.bad_handshake()
         account = auth.Account(self.user, (plugin,), sha2=auth.sha2_digest(self.password.encode()))
         login = auth.Login(
@@ -153,12 +158,14 @@ class CloneDonor:
             except Exception as error:  # noqa: BLE001 - `check` raises it
                 # Keep only the first error. If the recipient has failed first, it reports the cause itself.
                 if not (self._failure or self._recipient_error):
+                    # A command that this donor does not accept or cannot parse becomes an error for the user.
                     is_refusal = isinstance(error, errors.MalformedError)
                     self._failure = OperationError(str(error), Reason.LOAD) if is_refusal else error
                 end = clone.error_answer(str(error))
             channel.send([clone.packet(end)])
 
     def _answer(self, channel: ClientChannel, command: bytes) -> None:
+        """Carry out one command: INIT asks for the donor's description, EXECUTE for the data, and ACK reports back."""
         match int.from_bytes(command[:1]):
             case Command.INIT:
                 clone.check_init(command)

@@ -55,11 +55,12 @@ class ClusterView:
     state: LogState
     read_state: Callable[[], LogState]
     filtered_users: Collection[str]
-    api: AdminClient | None  # the leader's own rewind has none
+    api: AdminClient | None  # None when the leader itself rewinds a former source, and not a user's command
     managed: Collection[str] = ()  # the addresses of the source, the candidates and the read replicas
 
     @property
     def client(self) -> AdminClient:
+        """The admin API. Only the filling of a server needs it, which the leader's automatic rewind must not do."""
         if self.api is None:
             raise OperationError("Kingbus never fills a server by itself")
         return self.api
@@ -83,7 +84,7 @@ class ClusterView:
         return self.state.metadata.by_position
 
     def name_for(self, replica: Dialect) -> str:
-        """Return the `ServerIdentity.name` under which a replica knows the cluster."""
+        """Return the name under which a replica knows the cluster: a server_uuid on MySQL, a server_id on MariaDB."""
         return self.state.metadata.cluster_uuid if replica.has_server_uuid else str(self.server_id)
 
     @property
@@ -110,7 +111,10 @@ class ClusterView:
         self.state = self.read_state()
 
     def find_filtered(self, session: DbaSession) -> Filtered | None:
-        """Return why a server is a filtered replica, or None. Raises ServerError."""
+        """Return the evidence that a server replicates, or has replicated, as a user with a table filter; or None.
+
+        Raises ServerError.
+        """
         self.refresh()
         users = channel_users(session, self.name_for(session.dialect))
         return find_filtered(self.state.metadata, read_identity(session).key, users, self.filtered_users)
@@ -155,7 +159,10 @@ class ClusterView:
         return self.lacks(written, session.tick) if written and not errant else errant
 
     def has_anchor(self, anchor: Anchor, wait: Callable[[float], None]) -> bool:
-        """Return whether the nodes serve an anchor's position, and in its history, after giving it time to arrive."""
+        """Return whether the nodes have an anchor's binlog position, after giving it time to arrive.
+
+        Their file must have the anchor's creation time, because file names recur after a reset of the source.
+        """
         for _ in polling(_ARRIVAL_WAIT, _POLL_INTERVAL, wait):
             self.refresh()
             if has_position(self.state, anchor.position):
@@ -167,7 +174,10 @@ class ClusterView:
         return position_goal(self.state) if self.by_position else self.required(self.executed, position)
 
     def gtid_settings(self, position: ExecutedSet, at: FilePosition | None) -> Settings:
-        """Return the settings with which a copy can follow the source. It has the GTIDs `position`, and starts `at`."""
+        """Return the settings with which a copy that has the GTIDs `position` can follow the source.
+
+        `at` is the copy's binlog file and position if the source had no GTIDs, and otherwise None.
+        """
         if at is None:
             return {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
         mode = self.state.metadata.gtid_mode
@@ -178,18 +188,21 @@ class ClusterView:
         elif mode == "OFF" and not has_reached(position, self.executed):
             # The log has GTIDs that the copy lacks, and with gtid_mode=OFF it would refuse those transactions.
             mode = "OFF_PERMISSIVE"
+        # `source` is None if the log does not have the current source's variables.
         enforces = source is not None and source.global_values.get("enforce_gtid_consistency") in ("ON", True)
         return {"enforce_gtid_consistency": "ON" if enforces else "OFF", "gtid_mode": mode}
 
     def can_continue(self, position: ExecutedSet, at: FilePosition | None = None) -> bool:
-        """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
-        starts `at` a file and position, or else after those.
+        """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks.
+
+        `at` is the binlog file and position from which the server is to replicate, or None if it goes by GTID.
         """
         if at is None and self.state.metadata.may_lack_anonymous(position):
             return False  # GTIDs cannot tell which of the transactions without a GTID it has
         if at is not None and self.binlogs.read_created(at) is None:
             return False  # the nodes no longer have that file
         position = with_abandoned(position, self.state)
+        # The nodes cannot send what they have purged, nor what a new source had purged before they switched to it.
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
         # The source has marked these GTIDs as executed without logging them, as when it loaded a dump.
         if self.state.unlogged:
@@ -197,7 +210,11 @@ class ClusterView:
         return all(has_reached(position, self.required(gtids, position)) for gtids in gone if gtids)
 
     def required(self, gtids: ExecutedSet, position: ExecutedSet) -> ExecutedSet:
-        """Return `gtids` without the MariaDB domains that neither the source nor a server at `position` names."""
+        """Return the part of `gtids` that a server at `position` must reach.
+
+        That is all of them, unless the log has MariaDB domains that its source lacks. A copy of that source lacks them
+        too, so they count only for a server whose position names them.
+        """
         forgotten = self.state.metadata.forgotten_domains
         if not forgotten or not isinstance(gtids, MariadbState):
             return gtids

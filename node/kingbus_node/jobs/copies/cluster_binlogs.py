@@ -47,7 +47,7 @@ class ApiBinlogs:
             yield from self.read(start)
 
     def read_created(self, position: FilePosition) -> int | None:
-        """Return `Anchor.created` of a position, or None if no dump can start there."""
+        """Return the Unix time at which a position's file was created, or None if the nodes do not serve that place."""
         try:
             with self._client.download_binlog(*position) as read:
                 header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)

@@ -32,8 +32,9 @@ _CHUNK: Final = 1 << 20
 def check_donor(
     donor: DbaSession, recipient: DbaSession, cluster: ClusterView
 ) -> tuple[ExecutedSet, FilePosition | None]:
-    """Return the donor's GTIDs, and its position if those will not do. Raises OperationError unless it has exactly a
-    part of the cluster's history.
+    """Return the donor's GTIDs, and also its binlog position if the source has no GTIDs.
+
+    Raises OperationError unless the donor's data is that of the source at some point of the cluster's history.
     """
     name = donor.address
     earlier = cluster.state  # from before the donor's position is read; later steps refresh the cluster's
@@ -77,11 +78,13 @@ def check_donor(
 def _refuse_doubtful_data(donor: DbaSession, cluster: ClusterView) -> None:
     """Raise OperationError for a donor that may lack rows, whatever its GTIDs say."""
     name = donor.address
+    # A restore, a fill or a rewind has begun to change the donor, and has not finished.
     if command := unfinished_command(donor):
         raise unfinished_error(command, name, advice="Use another server")
     if filtered := cluster.find_filtered(donor):
         raise OperationError(Message(f"{name} ", filtered.describe("Use another server")), Reason.FILTERED)
     cluster.refuse_doubted_source(donor)
+    # The cluster has recorded a reason to distrust its rows, such as a crash or a skipped transaction.
     if doubt := cluster.find_doubt(donor):
         cause = Message("it ", doubt.describe(name, cluster.source))
         raise OperationError(f"{name} must not be copied", Reason.DIFFERS, cause=cause)
@@ -126,7 +129,10 @@ class StreamedDump:
     def __init__(
         self, donor: DbaSession, cluster: ClusterView, options: FillOptions, *, by_position: bool = False
     ) -> None:
-        """Check the server and the account. Raises OperationError and ServerError."""
+        """Check the server and the account. Raises OperationError and ServerError.
+
+        `by_position` says that the source has no GTIDs, so that the dump needs a binlog position.
+        """
         self._donor = donor
         self._cluster = cluster
         self._dump = Dump(

@@ -33,6 +33,7 @@ class Administrator(NamedTuple):
 
     def may_accept(self, login: Login) -> bool:
         """Return False if the login is certain to fail. Only a server can check some kinds of password."""
+        # `is_password` is False for a plugin whose hashes Kingbus cannot check, and for an account with two passwords.
         password = StoredPassword(self.plugin, bytes.fromhex(self.password_hash))
         is_remote = self.user == login.user and self.plugin not in ("auth_socket", "mysql_no_login")
         return is_remote and (not password.is_password or password.matches(login.password))
@@ -48,7 +49,7 @@ class DonorProfile:
     has_events: bool  # that are enabled
     has_channels: bool
     administrators: Sequence[Administrator] = field(repr=False)
-    event_ends: float | None = None  # the earliest `LAST_RUN` of an enabled event
+    event_ends: float | None = None  # the earliest Unix time at which an enabled event runs for the last time
 
     def covers(self, later: DonorProfile) -> bool:
         """Return whether a recipient that was checked against this profile can also restart on the `later` state. A

@@ -109,8 +109,10 @@ class Dump:
         connections: int = 0,
         max_blocking_time: float = MAX_BLOCKING_TIME,
     ) -> None:
-        """Check the server and the account. This locks nothing. `by_position`: GTIDs will not do.
-        `connections`: how many read rows at once; 0 for the default.
+        """Check the server and the account. This locks nothing.
+
+        :param by_position: the source has no GTIDs, so the dump records a binlog file and position
+        :param connections: how many read rows at once; 0 for the default
         """
         self._connections = connections or DEFAULT_CONNECTIONS
         self._by_position = by_position
@@ -142,6 +144,8 @@ class Dump:
             channels = read_channels(connection)
             self._is_replica = bool(channels)
             ignored = {pattern for channel in channels for pattern in channel.ignored_provider_tables}
+            # The server is a cloud provider's, such as one of Amazon RDS, or a replica that skips a provider's tables.
+            # Then the dump records what its copies lack, and which tables they must not replicate.
             self._managed = ManagedCopy(ignored=ignored) if ignored or read_provider(connection) else None
 
     def __enter__(self) -> Self:
@@ -183,6 +187,7 @@ class Dump:
     def _open(self, count: int) -> _Obstacle | None:
         """Start the dump with `count` connections for rows, or else return the obstacle and leave none open."""
         with contextlib.ExitStack() as stack, contextlib.closing(self._connect()) as connection:
+            # With several connections for rows, a further one plans the dump. A single one does both.
             sessions = count + 1 if count > 1 else 1
             # These end once the snapshot is closed.
             self._threads = stack.enter_context(ThreadPoolExecutor(sessions + 1, "snapshots"))
@@ -200,7 +205,8 @@ class Dump:
             self._watch = DumpWatch(connection, self._binlog_obstacle)
             connection.set_timeout(_IDLE_LIMIT)
             connection.query(f"SET SESSION lock_wait_timeout = {self._lock_wait}, wait_timeout = {_IDLE_LIMIT}")
-            # Commits wait for the listing of all objects only if DDL has left a doubt about the earlier list.
+            # The watch has listed the server's objects before the lock. Only if DDL has run since does a second attempt
+            # list them under the lock, which holds up commits for longer.
             obstacle = self._start(connection, list_names=False)
             if obstacle is None and not self._watch.names_stood_still(connection):
                 obstacle = self._start(connection, list_names=True)
@@ -221,7 +227,8 @@ class Dump:
             yield from _in_chunks(self._watched(script), size)
             fingerprints = self._fingerprinting.result()
         except ContentionError:
-            self._guard.check()  # the statement that it let through may have spoilt the dump since
+            # If the guard has killed the dump, the waiting DDL has run and spoilt it. The guard's error is the cause.
+            self._guard.check()
             raise
         except (OperationError, QueryError):
             # A statement has failed. If the guard has killed the dump, report that instead.
@@ -253,7 +260,8 @@ class Dump:
         self.warnings += [*script.warnings, *self._sys_warnings]
         if self._lacks_temporary_tables:
             self.warnings.append(temporary_tables_warning(self._address))
-        if self._session.held.keeps_locks and self._managed is None:  # a provider does not grant the privilege
+        # On MariaDB, the account lacked the privilege to release its table locks. A provider would not grant it anyway.
+        if self._session.held.keeps_locks and self._managed is None:
             self.warnings.append(kept_locks_advice(self._session.dialect.skip_binlog_privilege, self._grants))
 
     def _watched(self, script: DumpScript) -> Iterator[bytes]:
@@ -274,6 +282,7 @@ class Dump:
                 self._fingerprinting.result()
             if time.monotonic() - checked >= _WATCH_INTERVAL:
                 counted = self._counted.copy().items()
+                # A table is finished once the dump has as many of its rows as its fingerprint has counted.
                 finished = {TableName(*name) for name, rows in counted if script.row_counts.get(name) == rows}
                 with contextlib.suppress(ServerError):  # the last check makes up for this one
                     self._check_unchanged(finished, is_last=False)
@@ -343,7 +352,10 @@ class Dump:
         return session
 
     def _start(self, connection: ServerConnection, *, list_names: bool) -> _Obstacle | None:
-        """Take all snapshots at a known position, or return the last obstacle to that."""
+        """Take all snapshots at a known position, or return the last obstacle to that.
+
+        With `list_names`, the server's objects are also listed at that position.
+        """
         obstacle = None
         for _ in range(_ATTEMPTS):
             if not self._block_commits(connection):
@@ -361,6 +373,8 @@ class Dump:
     def _block_commits(self, connection: ServerConnection) -> bool:
         """Take the global read lock. Return False to do without it."""
         waits_for_readers = connection.dialect.read_lock_waits_for_readers
+        # On MySQL, and on MariaDB before 10.4, the lock would wait for a long query, and writers would queue behind it.
+        # `use` names a table that is still in such use after the wait.
         if waits_for_readers and (use := await_flushable(connection, _FLUSHABLE_WAIT)):
             if read_provider(connection) or not self._grants.has("RELOAD"):  # it is likely to be refused anyway
                 return False
@@ -389,6 +403,7 @@ class Dump:
         Return None if that has worked, or else the last obstacle.
         """
         self._check_privileges_without_lock(connection)
+        # A server that is dumped without the global read lock is treated as a provider's.
         self._managed = self._managed or ManagedCopy()
         # DDL is counted when it starts, so the check at the end of the dump would miss one that is running already.
         if sessions := read_ddl_sessions(connection):

@@ -32,6 +32,7 @@ class DumpContents:
         if stored is None:
             for _ in self._outline.collect(dump.chunks()):
                 tick()
+        # The outline ends at a statement that was not understood, and that may belong to any table.
         if (offset := self._outline.unread_at) is not None:
             raise OperationError(
                 f"cannot take single tables from {dump.name}, because its statement at byte {offset} is not in the "
@@ -49,11 +50,14 @@ class DumpContents:
         return self._assemble(lambda: self._entries(scope))
 
     def without(self, tables: Collection[ObjectName], scope: Scope | None) -> SqlDump:
-        """Return the dump for a server that has some of its tables, but not their triggers and statistics. `scope`: the
-        one with which `only` has made this dump, if it has.
+        """Return the dump for a server that already has the definitions and rows of some `tables`.
+
+        The result still has their triggers and statistics. `scope` is given if this dump was made by `only`, as for a
+        restore of single tables, and is None for a whole dump.
         """
 
         def is_skipped(entry: OutlineEntry) -> bool:
+            # Only an entry for rows has a byte range. A statement's entry has its SQL instead.
             return bool(entry.end) and _object_of(entry) in tables
 
         def entries() -> Iterator[OutlineEntry]:
@@ -90,6 +94,7 @@ class DumpContents:
             size += len(entry.sql) + entry.end - entry.start
             if entry.end > entry.start:
                 ranges.append(range(entry.start, entry.end))
+        # Without `parts`, a dump can only be read from start to end, as a file is.
         read = None if self._dump.parts is None else ranges
         return replace(self._dump, size=size, chunks=lambda: self._chunks(entries(), ranges), ranges=read)
 
@@ -110,7 +115,7 @@ class DumpContents:
                 yield entry.sql.encode("latin-1")
             at = entry.start
             while at < entry.end:
-                if at >= offset + len(data):
+                if at >= offset + len(data):  # the rows are in a later chunk
                     offset, data = next(parts, (-1, b""))
                     if offset < 0:
                         raise OperationError(f"{dump.name} ends too early. Run the command again", Reason.BACKUP)
@@ -126,6 +131,7 @@ def _leave_out(tables: Collection[ObjectName], chunks: Iterable[bytes]) -> Itera
     kept = list[bytes]()
     read = 0
     for kind, text, database, table in read_pieces(chunks):
+        # UPKEEP is ANALYZE TABLE or the setting of a sequence, which the tables that are left out need too.
         if kind is PieceKind.UPKEEP or ObjectName.of_table(database, table) not in tables:
             kept.append(text)
         read += len(text)

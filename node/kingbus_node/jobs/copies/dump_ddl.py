@@ -37,6 +37,7 @@ def _spoils(parser: ChangeParser, names: ObjectNames, finished: Container[TableN
     tables = [change.table for change in parser.changes() if _is_dumped(names, "table", change.table)]
     if parser.verb in _REBUILD:  # the definition stays, but the snapshot can no longer read the rows
         return any(table not in finished for table in tables)
+    # The statement defines nothing, as with GRANT or FLUSH, or only something of which a dump has no definition.
     if parser.verb not in DEFINING or parser.temporary or parser.kind in _NOT_DEFINITIONS:
         return False
     return _changes_definition(parser, names, names_dumped_table=bool(tables))
@@ -56,7 +57,8 @@ def _changes_definition(parser: ChangeParser, names: ObjectNames, *, names_dumpe
     if kind == "TRIGGER":
         if names_dumped_table:
             return True
-        # Without its own database, a new trigger is in that of its table.
+        # DROP TRIGGER names no table, and OR REPLACE may remove a dumped trigger. A plain CREATE on a table that is not
+        # dumped is harmless, even if the trigger's name has no database: it is then in that of its table.
         return _is_dumped(names, kind, parser.subject) and (verb != "CREATE" or parser.replaces)
     if kind in _PROGRAMS:
         return _is_dumped(names, kind, parser.name()) and not only_adds

@@ -49,7 +49,7 @@ class DumpFile:
     gtids: ExecutedSet
     size: int
     version: tuple[int, ...]  # of the server whose database `mysql` it has; () if it has none, or does not say
-    partial: str  # how it shows to have only a part of its server's tables or rows, as a phrase; '' if it does not
+    partial: str  # a phrase that says why it has only a part of its server's tables or rows; '' if it seems whole
     omitted_options: tuple[str, ...]  # of --routines and --events, those that its comments show no sign of
 
     @classmethod

@@ -54,6 +54,7 @@ def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, 
     columns = [one.column for one in key.columns]
     is_number = key.is_unique and len(columns) == 1 and columns[0].type in INTEGER_TYPES
     after: Bound | None = None
+    # A short sample means that the table's end is near.
     while len(sample := select(row_length, after)) == _SAMPLE_ROWS:
         rows = max(1, size * _SAMPLE_ROWS // sum(int(length or 0) + 1 for (length,) in sample))
         step = 0  # between the bounds of a key with few gaps, which need not be searched for
@@ -66,6 +67,7 @@ def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, 
                 # The table ends here, or has no further key that is safe as a bound. The rest is one range.
                 if last is None or last == after:
                     return
+                # The distance between two bounds shows whether the key has gaps. The first range has only one bound.
                 if after and is_number and int(after[0]) < int(last[0]) < _FAR_FROM_OVERFLOW:
                     span = int(last[0]) - int(after[0])
                     has_few_gaps = span <= 2 * rows

@@ -28,8 +28,9 @@ _NOT_COPIED_OR_TRANSACTIONAL: Final = frozenset({"InnoDB", "ROCKSDB", "BLACKHOLE
 
 
 def check_copyable(server: Queries, address: Address, *, by_position: bool) -> None:
-    """Raise OperationError if the server's GTIDs, or `by_position` its binlog position, do not say what data it has.
-    Raises ServerError.
+    """Raise OperationError if the server's GTIDs do not say what data it has. Raises ServerError.
+
+    With `by_position`, the source has no GTIDs and the copy goes by binlog position, so any gtid_mode will do.
     """
     refuse_if_marked(server, address)
     if server.dialect.has_gtid_mode and not by_position and (mode := read_variable(server, "gtid_mode")) != "ON":
@@ -50,6 +51,7 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
 def read_data_position(server: Queries) -> ExecutedSet:
     """Return the GTIDs of the server's data; on MariaDB, a position. Raises ServerError."""
     gtids = read_gtids(server)
+    # `applied` is MariaDB's gtid_slave_pos. On a server without a channel, it is left over from earlier times.
     return gtids.data_position(is_replica=bool(gtids.applied and read_channels(server)))
 
 
@@ -74,10 +76,12 @@ def read_table_states(server: Queries, among: ObjectNames | None = None) -> dict
     )
     found = {}
     for schema, table, engine, created, updated, kind in tables:
+        # `among` are the objects of a running dump, to which a table that was created later does not matter.
         if among is not None and not among.may_have("table", str(schema), str(table)):
             continue
         contents = None
-        # A sequence may be ahead in the copy: its binlog events set it, and do not advance it.
+        # Only a table that is copied and has no snapshot needs a checksum. A sequence needs none: it may be ahead in
+        # the copy, because its binlog events set it, and do not advance it.
         if engine not in _NOT_COPIED_OR_TRANSACTIONAL and kind != "SEQUENCE":
             name = ".".join(quote_name(str(part)) for part in (schema, table))
             contents = (server.query(f"CHECKSUM TABLE {name}")[0][1], updated)

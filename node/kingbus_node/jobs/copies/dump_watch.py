@@ -66,7 +66,10 @@ class DumpWatch:
         self._rest_after(began)
 
     def mark_snapshot(self, server: Queries, *, list_names: bool) -> None:
-        """Call this while the server's position is that of the snapshot."""
+        """Record where the binlog is to be read from. Call this while the server's position is that of the snapshot.
+
+        The caller sets `list_names` if DDL may have made the list of objects out of date.
+        """
         self._position = None if self._binlog_obstacle else read_binlog_end(server)
         if list_names:
             self.names = read_object_names(server)
@@ -88,6 +91,7 @@ class DumpWatch:
                 change = self._find_in_tables(connection)
         if statement := self._find_in_binlog(connect, finished, is_last=is_last or bool(change)):  # to name the cause
             return statement
+        # Only without the binlog do the counts of DDL have to stand in for it.
         if change or not self._binlog_obstacle:
             return change
         with contextlib.closing(connect()) as connection:
@@ -133,6 +137,7 @@ class DumpWatch:
                     end = read_binlog_end(connection)
                     counts = _read_counts(connection)
                     self._has_seen_ddl |= counts != self._counts
+                    # Without any DDL since the snapshot, or without new events, the binlog need not be read.
                     if self._has_seen_ddl and end != self._position:
                         if not is_last and self._can_put_off_binlog(counts):
                             return None
@@ -176,6 +181,7 @@ def find_binlog_obstacle(server: Queries, grants: Grants) -> str:
     if status.filters:
         return "it has filters"
     settings = read_variables(server, ("log_replica_updates", "wsrep_on"))
+    # The changes that arrive through Galera or a replication channel would be missing from the binlog.
     if settings.get("log_replica_updates") != "ON" and (settings.get("wsrep_on") == "ON" or read_channels(server)):
         return f"{settings.own_name('log_replica_updates')} is off"
     return ""

@@ -85,8 +85,10 @@ def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) 
     variables = session.variables()
     wanted = dict(wanted)
     changed = list(wanted)
+    # A dump changes these itself, and an interrupted load would leave them so.
     if record.phase is Phase.LOADING:
         changed += SET_BY_DUMPS
+    # Not every server has all of these variables.
     present = {name: variables[name] for name in changed if name in variables}
     record.settings = present | record.settings  # where an earlier run has recorded a value, that is the original
     # The journal must not have a new server_id before the server does: that would look like a restart.
@@ -162,7 +164,7 @@ def replace_data(
     # A restore sets this if it loads only some tables, or a dump file that has only a part of its server.
     if lacks_data:
         set_mark(session, Mark.DIFFERS)
-    # Otherwise an earlier run has compared this load, and its differences have just been accepted.
+    # The only other state here is ACCEPTED: an earlier run has compared this load, and has found differences.
     if report.proof is Proof.LOADED:
         _prove_load(
             session, dump, report, expected, why_unreadable, only or everything, accept_differences=accept_differences
@@ -203,6 +205,7 @@ def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
     """
     report = FillReport.read(session)
     is_loaded = report.proof is Proof.LOADED or (report.proof is Proof.DIFFERS and accept_differences)
+    # A load that has failed, unlike one that was interrupted, would probably fail again with the same dump.
     is_interrupted = _is_partial(report) and _FAILED not in report.remarks
     return report.origin if is_loaded or is_interrupted else ""
 
@@ -218,6 +221,7 @@ def _read_earlier_load(session: DbaSession, dump: SqlDump) -> _EarlierLoad:
         return _EarlierLoad.NONE
     if report.proof is Proof.LOADED:
         return _EarlierLoad.WHOLE
+    # Any other proof means that the earlier run has finished with this load.
     return _EarlierLoad.DIFFERS if report.proof is Proof.DIFFERS else _EarlierLoad.NONE
 
 
@@ -245,7 +249,11 @@ def _prove_load(
     *,
     accept_differences: bool,
 ) -> None:
-    """Compare the server with the dump's `expected` fingerprints, if it has any, and put the result into `report`."""
+    """Compare the server with the dump's `expected` fingerprints, and put the result into `report`.
+
+    `expected` is None for a dump that has none, such as a user's file. It is also None if they are damaged and the user
+    has given --accept-differences. Only then is there a `why_unreadable`, and the server is marked as not compared.
+    """
     report.proof = Proof.NOT_COMPARED
     if why_unreadable:
         leave_unproven(session, report, why_unreadable)
@@ -295,6 +303,7 @@ def _noting_failure(session: DbaSession, dump: SqlDump) -> Iterator[None]:
     try:
         yield
     except OperationError as error:
+        # The server has refused the dump, the backup is damaged, or leftover files are in the dump's way.
         if error.reason in (Reason.LOAD, Reason.BACKUP, Reason.NOT_EMPTY):
             session.observer.check_interrupt()  # Ctrl-C makes the client fail too
             with contextlib.suppress(ServerError):  # and so does the loss of the server

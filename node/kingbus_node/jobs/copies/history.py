@@ -49,7 +49,7 @@ class History(Enum):
 
 def check_archive_history(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> History:
     """Like `check_history` for an archive up to the state `end`, also if that has no GTIDs. Also raises StoreError."""
-    if end.metadata.by_position:
+    if end.metadata.by_position:  # the source has no GTIDs, so the bytes of its binlog are compared
         check_archive_end(catalog, end, login, address)
         return History.PROVEN
     return check_history(partial(archived_events, catalog, end), end, login, address)
@@ -67,6 +67,7 @@ def check_history(read_log: ReadLog, state: LogState, login: Login, address: Add
         gtids = read_gtids(connection)
         keeps_times = read_variable(connection, "secure_timestamp") != "YES"
     known = [*MariadbState.expect(gtids.executed), *gtids.applied]
+    # Both have GTIDs, but with no pair of domain and server_id in common.
     if log and known and not any(log.last_sequence(gtid.domain, gtid.server) for gtid in known):
         raise _other_history(address, f"has only transactions of servers that never wrote to this log, as {known[0]}")
     for outlines in _samples(login, address, gtids, log):
@@ -95,6 +96,8 @@ def _samples(login: Login, address: Address, gtids: ServerGtids, log: MariadbSta
     Each way to read them can fail on a good server: the account lacks its privilege, or the file is gone by now.
     """
     logged = MariadbState.expect(gtids.executed)
+    # There is no start if the server's binlog has no GTID in common with the log, as without log_slave_updates. Then
+    # only its relay log is left.
     if (start := _before_last_common(logged, log)) is not None:
         with suppress(ServerError, BinlogError):
             yield dump_outlines(login.connect(address), start)
@@ -120,6 +123,7 @@ def _before_last_common(logged: MariadbState, log: MariadbState) -> MariadbState
     if last is None:
         return None
     position = {domain: gtid for domain, gtid in logged.position().items() if domain != last.domain}
+    # Otherwise the position omits this domain, which is then read from its start.
     if last.sequence > _SAMPLE:
         position[last.domain] = last._replace(sequence=last.sequence - _SAMPLE)
     return MariadbState(position.values())

@@ -44,6 +44,7 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
 def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
     """Open the archive that the options name, or else the cluster's own. Raises OperationError and StoreError."""
     free_large_buffers()  # several threads download the parts of a backup
+    # This is None if the cluster has recorded no archive. Otherwise it picks the cluster's own among several.
     stored = cluster.state.metadata.archive
     settings = _archive_settings(context, cluster, options)
     return open_archive(settings, options.archive, lambda: "" if stored is None else stored.cluster)

@@ -44,6 +44,7 @@ class Inventory:
     def find_foreign(self, session: DbaSession) -> list[TableName]:
         """Return the server's objects that this inventory does not cover."""
         databases = list_databases(session)
+        # A restore has recorded every object, so anything else is foreign.
         if self.objects is not None:
             return sorted(_list_objects(session, databases).difference(self.objects))
         # Only the databases are recorded, so anything inside them counts as Kingbus's own, unless it is known not to.
@@ -82,7 +83,8 @@ class LoadRecorder:
 
     def watch(self, piece: DumpPiece) -> None:
         """Record what a piece of the dump will create."""
-        if piece.kind is PieceKind.UNREAD and self._is_understood:  # it may create any database
+        # From an UNREAD piece on, the dump is not parsed, and may create any database. So the inventory is given up.
+        if piece.kind is PieceKind.UNREAD and self._is_understood:
             self._is_understood = False
             _save(self._session, None)
         elif piece.kind in (PieceKind.DATABASE, PieceKind.USE) and piece.database not in self._databases:
@@ -106,6 +108,7 @@ def _save(session: DbaSession, inventory: Inventory | None) -> None:
 
 def _list_objects(session: DbaSession, databases: Iterable[str]) -> set[TableName]:
     """Return the tables, views, routines and events in some databases."""
+    # The database of ``binlogs undo --spare`` is Kingbus's own, and never counts as foreign.
     names = ", ".join(quote(name) for name in databases if name != UNDO_SCHEMA)
     if not names:
         return set()

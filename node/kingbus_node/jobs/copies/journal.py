@@ -106,7 +106,9 @@ class CommandRecord:
 
 def create(session: DbaSession) -> tuple[str, ...]:
     """Return the statements after which a record can be saved. Raises ServerError."""
-    if has_placeholder(session):  # its collation tells the nodes that no command is at work
+    # A marked server has the journal's database as a placeholder. Its collation tells the nodes that no command is at
+    # work, so it must be created anew.
+    if has_placeholder(session):
         return (DROP, *CREATE)
     return CREATE
 
@@ -169,7 +171,7 @@ def unmark_restart(own: Mapping[str, str], names: Sequence[str] = RESTART_SETTIN
     """
     statements = []
     for name in names:
-        if name in own:
+        if name in own:  # the DBA had persisted this variable, so it gets that value back
             statements.append(f"SET PERSIST_ONLY {name} = {quote(own[name])}")
         else:
             statements.append(f"RESET PERSIST IF EXISTS {name}")

@@ -56,7 +56,8 @@ def remove_marks(session: DbaSession, *marks: Mark) -> None:
     present = read_marks(session)
     statements = [f"DROP DATABASE IF EXISTS {mark}" for mark in present if mark in marks]
     removes_all = len(statements) == len(present)
-    if removes_all and has_placeholder(session):  # the placeholder is there only for the sake of the marks
+    # The placeholder is a journal that only keeps earlier releases, which know no marks, away from a marked server.
+    if removes_all and has_placeholder(session):
         statements.append(journal.DROP)
     if statements:
         run_while_read_only(session, *statements)
@@ -69,7 +70,7 @@ def describe_mark(server: Queries, mark: Mark) -> str:
 
 
 def refuse_if_marked(server: Queries, address: Address) -> None:
-    """Raise OperationError for a server that must not be copied because of a mark."""
+    """Raise OperationError for a server that must not be copied, because it has a mark or is drained."""
     # ``source drain`` has prepared the server for a shutdown.
     if read_drained(server):
         text = f"{address} is drained, and may stop at any moment. Use another server, or restart it first"

@@ -48,9 +48,11 @@ class OwnAccount:
 
 
 def read_own_accounts(server: Queries, administrators: Collection[str], *, has_copy: bool) -> list[OwnAccount]:
-    """Return the accounts to keep. `administrators`: the users that the command logs in as, which are the source's
-    afterwards. `has_copy`: the server has the source's accounts of an earlier time, some of which may have been dropped
-    since. Then only those are kept that were kept before, or that have no access to data.
+    """Return the accounts to keep.
+
+    :param administrators: the users that the command logs in as. They are not kept, so that they become the source's
+    :param has_copy: the server is being rebuilt, and has the source's accounts of an earlier time. Some of those may
+        have been dropped since, so an account is kept only if it was kept before, or has no access to data
     """
     main = _account_table(server)
     if not has_table(server, f"mysql.{main}"):  # a load was interrupted
@@ -105,6 +107,7 @@ def kept_accounts(server: Queries) -> set[tuple[str, str]]:
 
 
 def _account_table(server: Queries) -> str:
+    """Return the table in the database mysql that has the accounts: global_priv since MariaDB 10.4, or else user."""
     return "global_priv" if has_table(server, "mysql.global_priv") else "user"
 
 
@@ -120,6 +123,7 @@ def _attributes(row: _Row) -> Mapping[str, object]:
 def _credentials(row: _Row) -> tuple[object, ...]:
     """Return an account's authentication plugin, its password hash, and MariaDB's further ways to log in."""
     attributes = _attributes(row)
+    # Before 10.4, MariaDB may have the hash in the column Password.
     secret = attributes.get("authentication_string") or attributes.get("Password")
     return attributes.get("plugin") or "", secret, attributes.get("auth_or")
 

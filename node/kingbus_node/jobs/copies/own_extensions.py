@@ -87,6 +87,7 @@ def _replace_rows(table: str, rows: Iterable[str]) -> list[str]:
 
 def install_again(session: DbaSession, own: Extensions) -> list[str]:
     """Install those of its `own` extensions without which a server has restarted after a clone. Return their names."""
+    # A plugin that the server's options load is present, although the copied table does not register it.
     lost = own.beyond(read_extensions(session)).beyond(Extensions(dict.fromkeys(loaded_plugins(session), "")))
     for name, library in lost.plugins.items():
         install_or_register(session, Plugin(name, library))
@@ -100,7 +101,8 @@ def option_unknown_after_clone(recipient: DbaSession, copied: Extensions, known:
     extensions; or ''. `known`: the donor's variables.
     """
     lost = read_extensions(recipient).beyond(copied)
-    if set(lost.names) <= {"clone"}:  # which the donor is about to get
+    # The recipient loses no extension, or only the clone plugin, which the donor is about to get.
+    if set(lost.names) <= {"clone"}:
         return ""
     options = recipient.query(
         "SELECT VARIABLE_NAME FROM performance_schema.variables_info "

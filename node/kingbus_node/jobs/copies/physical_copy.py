@@ -71,6 +71,7 @@ def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | 
     check_copyable(session, name, by_position=False)
     refuse_if_skipped(session, name, cluster.state)
     history = check_gtids(session, cluster, position)
+    # A channel that Kingbus may not delete makes the server count as a replica in use.
     if not all(_may_delete(channel, cluster, history) for channel in channels):
         refuse_if_in_use(session, session.variables(), (), Use.FENCED)  # which asks the administrator to delete it
     return position
@@ -110,6 +111,7 @@ def _may_delete(channel: ChannelStatus, cluster: ClusterView, history: History) 
     """Return whether a stopped channel is that of an ordinary replica of this cluster, and has come with the copy."""
     if channel.name or channel.delay:  # the DBA has set it up for another purpose
         return False
+    # On MariaDB, the history may be unproven. Then the channel's address must show that it is of this cluster.
     return history is History.PROVEN or channel.address in (cluster.source, *cluster.nodes)
 
 
@@ -121,7 +123,8 @@ def _given_position(session: DbaSession, given: str) -> ExecutedSet:
         position = MariadbState.parse(given)
     except BinlogError as error:
         raise OperationError("--gtid-position", Reason.POSITION, cause=error) from error
-    # Without binlogs, a copy of a source has only the gtid_slave_pos from that server's time as a replica.
+    # Without binlogs, a copy of a source has only the gtid_slave_pos from that server's time as a replica, so the given
+    # position may be later. With binlogs, the two must be equal.
     own = read_data_position(session)
     if not has_reached(position, own) or (read_gtids(session).executed and not has_reached(own, position)):
         raise OperationError(

@@ -47,7 +47,7 @@ _LIMIT_EACH_OTHER: Final = ("innodb_io_capacity", "innodb_io_capacity_max")
 def find_obstacle(session: DbaSession, prefixes: Sequence[str]) -> str:
     """Return why `install_without_settings` is not possible, or ''. The new variables begin with the `prefixes`."""
     settings = _read_reapplied(session, prefixes)
-    if not settings:
+    if not settings:  # an installation would apply no persisted setting, so it cannot hang
         return ""
     for name in settings:
         if not name.startswith(_MOVABLE):
@@ -70,6 +70,7 @@ def find_obstacle(session: DbaSession, prefixes: Sequence[str]) -> str:
 @contextlib.contextmanager
 def install_lock(session: DbaSession) -> Iterator[None]:
     """Keep other commands from persisting the settings again too early. Also raises OperationError."""
+    # The result is None on a server that forbids named locks, and then the command does without.
     if get_lock(session, INSTALL_LOCK, _LOCK_WAIT) is False:
         raise OperationError(
             f"another Kingbus command is installing a plugin on {session.address}. Try again when it has finished",
@@ -136,7 +137,8 @@ def restore_settings(session: DbaSession) -> None:
             session.observer.step(f"Persist {', '.join(known)} on {session.address} again")
         statements = [_set("PERSIST_ONLY", name, value) for name, value in known.items()]
         statements.append(_save_record(unknown))
-        if running[RECORD_VARIABLE] == persisted.get(RECORD_VARIABLE):  # the server has started without them
+        # Only a restart applies the record. So the server has started without the settings, and needs them now too.
+        if running[RECORD_VARIABLE] == persisted.get(RECORD_VARIABLE):
             statements += [_set("GLOBAL", name, value) for name, value in known.items() if running[name] != value]
         session.run(*statements)
 
@@ -151,6 +153,7 @@ def _read_reapplied(session: DbaSession, prefixes: Sequence[str]) -> Settings:
     )
 
     def is_reapplied(name: str) -> bool:
+        # The variable's plugin is not loaded, so it counts only if that is the one to be installed.
         if name not in running:
             return name.startswith(tuple(prefixes))
         is_of_plugin = name.startswith(plugins) and not name.startswith(_CORE_PREFIXES)

@@ -102,6 +102,7 @@ def install_components(session: DbaSession, urns: Sequence[str]) -> None:
         if not obstacle:
             install_without_settings(session, [f"INSTALL COMPONENT {', '.join(map(quote, urns))}"], prefixes)
             return
+    # An installation could hang the server, so the components are only registered.
     group = session.value("SELECT COALESCE(MAX(component_group_id), 0) + 1 FROM mysql.component")
     rows = ", ".join(f"({group}, {quote(urn)})" for urn in urns)
     run_while_read_only(session, f"INSERT INTO mysql.component (component_group_id, component_urn) VALUES {rows}")
@@ -124,8 +125,13 @@ def semi_sync_plugin(session: DbaSession) -> str | None:
 
 
 def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, *, is_needed: bool) -> None:
-    """Make a copied mysql.plugin name the semi-sync plugin that the server has `loaded`. If it has none, load the one
-    that is named there, or that `is_needed`. `copy`: the server on which to read the copied table.
+    """Make the copied table mysql.plugin agree with the semi-sync plugin that the server runs.
+
+    The plugin has an old and a new name, which exclude each other, and the copy may register the other one.
+
+    :param loaded: the name under which the server has loaded the plugin, or None if it has not
+    :param copy: the server on which to read the copied table. In a dry run, that can be the donor
+    :param is_needed: the cluster has failover, so the server gets the plugin even if the copy does not register it
     """
     # Before MySQL 8.0.26, the plugin has only one name, and MariaDB has semi-sync built in.
     if not session.dialect.has_two_semi_sync_plugins:
@@ -136,7 +142,6 @@ def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, 
     if loaded is not None:
         session.run(forget, _register(_SEMI_SYNC[loaded]))
     elif is_needed or copy.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
-        # It is needed if the cluster has failover.
         session.run(forget)
         install_or_register(session, SEMI_SYNC)
 

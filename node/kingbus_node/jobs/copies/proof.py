@@ -120,6 +120,7 @@ def conclude(
     save the report and raise CopyDiffersError. Raises ServerError.
     """
     report.differences = [*report.differences, *map(str, differences[:MAX_DIFFERENCES])][:MAX_DIFFERENCES]
+    # The server has refused nothing during the load, and the comparison has found nothing.
     if not report.differences:
         report.proof = Proof.EQUAL
         return
@@ -155,6 +156,7 @@ def compare_with_donor(
     """
     clone = Endpoint(session.login, session.address)
     donor = Address.parse(report.origin)
+    # A donor that is a replica is compared at a position of the source, which both servers follow.
     against = None if donor == source else Endpoint(login, donor)
     try:
         verdict = compare_servers(
@@ -168,6 +170,7 @@ def compare_with_donor(
     else:
         report.tables = verdict.tables
         report.objects = verdict.objects
+        # Nothing was seen to differ, but some object could not be compared.
         if verdict.outcome is Outcome.INCOMPLETE:
             leave_unproven(session, report, str(verdict.uncompared[0]))
         else:

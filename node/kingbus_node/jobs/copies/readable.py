@@ -57,11 +57,14 @@ def read_before_deleting(
 
 
 def is_beyond(position: Position, history: int, state: LogState) -> bool:
-    """Return whether the log at `state` has more than a copy at `position`. For `history`, see `Backup.history`."""
+    """Return whether the log at `state` has more than a copy at `position`.
+
+    `history` is the id of the first file after the log's last reset, as it was when the copy was taken.
+    """
     # GTIDs can recur after a reset of the log, so across a reset only the order of the resets counts.
     if state.metadata.reset_file != history:
         return state.metadata.reset_file > history
-    if isinstance(position, FilePosition):
+    if isinstance(position, FilePosition):  # the copy is of a source without GTIDs
         reached = file_position(state)
         return reached is not None and not position.reaches(reached)
     if state.flavor is not position.flavor:
@@ -71,6 +74,7 @@ def is_beyond(position: Position, history: int, state: LogState) -> bool:
 
 def binlogs_after(survey: ColdSurvey, backup: Backup, last: int) -> Iterator[str]:
     """Return the names of the objects that may be needed to roll a backup forward to entry `last`."""
+    # Only the backup of a source without GTIDs has an anchor, which has its binlog position.
     position = backup.at_least if backup.anchor is None else backup.anchor.position
     is_later = partial(is_beyond, position, backup.history)
     guess = _entry_before(survey, backup)
@@ -86,7 +90,8 @@ def require_thawed(survey: ColdSurvey, backup_id: str, last: int) -> None:
     try:
         backup = store.get(backup_id)
     except ColdObjectError:
-        survey.require_readable(store.manifest_names())  # only they tell which backup fits
+        # The manifest itself is cold. Ask for all manifests, because only they tell which backup fits.
+        survey.require_readable(store.manifest_names())
     else:
         survey.require_readable(chain(part_names(backup), binlogs_after(survey, backup, last)))
 
@@ -100,10 +105,11 @@ def require_thawed_for_replica(survey: ColdSurvey, backup_id: str, client: Admin
         start = FilePosition(oldest_on_disk.name, FIRST_POSITION)
         first_time = oldest_on_disk.first_time
         is_before_backup = first_time and new_backup_id(first_time) < backup_id  # an id begins with its time
+        # The nodes serve no file from the archive, or their disks reach back to before the backup.
         if oldest_on_disk is files[0] or is_before_backup:
             last = 0  # the disks have all that it needs
         elif after := survey.neighbours(lambda state: has_position(state, start), 1, last).after:
-            last = after.first
+            last = after.first  # from this object on, the disks have the binlogs
     require_thawed(survey, backup_id, last)
 
 
@@ -117,6 +123,7 @@ def own_manifests(survey: ColdSurvey, ids: Iterable[str]) -> Iterator[Backup]:
         except (NoObjectError, ObjectError, ColdObjectError):
             # The manifest was pruned meanwhile, is damaged, or is in cold storage.
             continue
+        # The store may also have the backups of other archives.
         if any(part.name == backup.archive for part in catalog.parts):
             yield backup
 

@@ -119,13 +119,14 @@ class NewReplica:
     def add(self, account: ReplicationAccount, finish: Callable[[], None] | None = None) -> FillReport | None:
         """Fill the server if it is empty, and let it catch up. Return None if it already was a replica.
 
-        `finish` is the caller's last step. It runs before the journal is deleted, so after an interruption, the next
-        run repeats it.
+        `finish` is the caller's last step, such as creating the nodes' accounts on a candidate. It runs before the
+        journal is deleted, so after an interruption, the next run repeats it.
         """
         session = self._session
         cluster = self._cluster
         session.lock()
         check_account(session, cluster, account)
+        # A server that replicates but still has its journal is from an interrupted run, which is continued below.
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
             self._confirm_existing_replica()
             return None
@@ -216,6 +217,7 @@ class NewReplica:
         variables = session.variables()
         record = plan.record
         self._observer.step(f"Prepare {session.address}")
+        # `can_persist` is False on MariaDB, on MySQL 5.7, and with persisted_globals_load = OFF.
         if variables["read_only"] == "OFF" and not session.can_persist:
             self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
         remove_channels(session)
@@ -237,10 +239,12 @@ class NewReplica:
         session = self._session
         dialect = session.dialect
         self._observer.step(f"Keep the data of {session.address}, which is at {plan.gtids}")
+        # MariaDB replicates from gtid_slave_pos, which must be set. MySQL goes by the copy's own gtid_executed.
         if dialect.has_separate_position:
             session.run(f"SET GLOBAL {dialect.position_variable} = '{plan.gtids}'")
         for name in sorted(_SOURCE_SEMI_SYNC & read_persisted(session).keys()):
             session.run(f"RESET PERSIST IF EXISTS {name}")  # after a restart, its applier would wait for a replica
+        # The server keeps applications out, with offline_mode or init_connect, as Kingbus makes a candidate do.
         if Access.of(dialect, session.variables()).is_fenced:
             self._observer.note(
                 f"{session.address} is fenced. Unless it is to be a candidate, {dialect.how_to_unfence}."
@@ -377,6 +381,7 @@ class NewReplica:
 
     def _report_on_clone(self, record: FillJournal) -> FillReport:
         """Return the report on a new clone. Only the clone of a running server is going to be compared."""
+        # The journal has a donor's address instead, or nothing if an interrupted run has cloned that donor.
         if not is_backup_id(record.backup):
             return FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
         report = stored_report(record.backup)  # a comparison would read all of the source
@@ -390,6 +395,7 @@ class NewReplica:
 
     def _stream_dump(self, plan: StreamDump) -> None:
         dump = plan.dump
+        # This is empty with --method dump, and on MariaDB, where nobody expects a clone.
         if plan.why_not_clone:
             self._observer.note(Message("A clone is not possible: ", as_clause(plan.why_not_clone), "."))
         self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
@@ -419,8 +425,9 @@ class NewReplica:
         )
 
     def _skip_abandoned(self, plan: FinalPlan) -> None:
-        """Make the server count as executed the GTIDs that the cluster has gone on without, and will never send.
+        """Make the server count as executed the GTIDs that a forced switch of a MySQL source has abandoned.
 
+        The log has them and the source does not, so the nodes would otherwise send them to a copy of that source.
         A dump needs no such step, because `_replace_data` adds them to its GTIDs.
         """
         abandoned = abandoned_gtids(self._cluster.state)
@@ -479,12 +486,16 @@ class NewReplica:
         self._session.run(FLUSH_PRIVILEGES)
 
     def _start_position(self, plan: FinalPlan) -> FilePosition | None:
-        """Return the position from which the filled server is to replicate, or None if it goes by GTID."""
+        """Return the position from which the filled server is to replicate, or None if it goes by GTID.
+
+        Raises OperationError if the server's data may no longer be that of one position.
+        """
         session = self._session
         # The journal has a binlog position only if the source has no GTIDs.
         if not plan.record.position:
             return None
         if isinstance(plan, DumpPlan):
+            # The load writes no binlog, so a transaction there is a client's.
             is_written = session.after_changes(lambda: anonymous_binlog(session))
             at = None if is_written else binlog_position(plan)
             problem = "was written to by a client"
@@ -516,6 +527,7 @@ class NewReplica:
                 raise CopyDiffersError(session.address, report)
             report.proof = Proof.ACCEPTED
             report.save(session)
+        # Only the clone of a running server is in this state. Any other copy is past its comparison, or gets none.
         elif report.proof is Proof.CLONED:
             self._observer.step(f"Compare {session.address} with {report.origin}")
             compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
@@ -537,7 +549,7 @@ class NewReplica:
                 advice="Restore it from another snapshot or backup, or repair it, and run this again. With "
                 "--accept-differences, it stays a replica, but is never promoted or copied",
             ) from error
-        if report.proof is Proof.EQUAL:
+        if report.proof is Proof.EQUAL:  # an earlier run may have marked it, before the user's repair
             remove_marks(session, *Mark)
         self.lag = catch_up(session, self._cluster)
 
@@ -553,7 +565,7 @@ class NewReplica:
 
 
 def _disable_events(session: DbaSession) -> None:
-    """Give the enabled events the status of replicated ones, which a promotion enables."""
+    """Disable the enabled events in the way that replication does, so that a promotion enables them again."""
     status = session.dialect.disable_on_replica
 
     def disable() -> None:

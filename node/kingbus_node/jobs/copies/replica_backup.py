@@ -109,6 +109,7 @@ class ReplicaBackups:
         clone_login = None if options.method == "dump" else source_login(session, options)
 
         def accept(item: ListedBackup, backup: Backup) -> Backup:
+            # It is damaged or cold, belongs to another archive, or has transactions that the log lacks.
             if item.state not in _FROM_THIS_LOG:
                 raise unusable(item)
             problem = self._history_problem(backup, state) or self._start_problem(backup) or self._kind_problem(backup)
@@ -122,6 +123,7 @@ class ReplicaBackups:
             f", or copy a running server, as with --from {shell_words(self._cluster.source)}",
         )
         begun = preferred_dump(session, accept_differences=options.accept_differences)
+        # An earlier run was loading this dump. Unless --backup names one, continuing is faster than a newer one.
         if begun and options.backup is None:
             with contextlib.suppress(OperationError):  # it no longer fits, so the load starts again with another
                 return choose_backup(catalog, session, begun, accept, if_none, clone_login=clone_login)

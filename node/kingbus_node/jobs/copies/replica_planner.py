@@ -102,6 +102,7 @@ class _Planner:
         self._check_server(variables, state)
         if state is _ServerState.PHYSICAL_COPY:
             return self._plan_physical_copy(earlier)
+        # That option describes a physical copy, and this server is going to be filled.
         if self._options.gtid_position is not None:
             raise OperationError(
                 f"{session.address} has no data of its own. Leave out --gtid-position", Reason.POSITION
@@ -117,9 +118,10 @@ class _Planner:
             self._refuse_added_data(earlier)
 
         server_id = variables["server_id"]
+        # An interrupted run has chosen the server_id already, a rebuild keeps it, and an early check ignores it.
         if state is _ServerState.NEW:
             server_id = choose_server_id(session, variables, self._cluster)
-        if self._options.donor is None:
+        if self._options.donor is None:  # there is no --from
             return self._plan_from_backup(server_id, earlier)
         return self._plan_from_donor(self._options.donor, server_id, earlier)
 
@@ -142,9 +144,11 @@ class _Planner:
 
     def _find_state(self, earlier: ReplicaJournal | None) -> _ServerState:
         if earlier is not None:
+            # `keeps_data` marks the journal of a physical copy. The user may have emptied that server since.
             if earlier.keeps_data and not is_empty(self._session):
                 return _ServerState.PHYSICAL_COPY
             return _ServerState.INTERRUPTED
+        # This is a rebuild, or a check before ``candidates add`` empties the server.
         if self._purpose is not Purpose.ADD:
             return _ServerState.TO_BE_EMPTIED
         return _ServerState.NEW if is_empty(self._session) else _ServerState.PHYSICAL_COPY
@@ -181,12 +185,13 @@ class _Planner:
         """Return the plan for a server whose data the user has put there."""
         session = self._session
         cluster = self._cluster
-        if cluster.by_position:
+        if cluster.by_position:  # the source has no GTIDs
             raise not_empty_error(session, cluster, "but only a copy of a source with GTIDs can be attached")
         if self._options.chooses_copy:
             remedy = "To attach it with that data, leave out --from, --backup, --archive and --method"
             raise not_empty_error(session, cluster, f"so nothing is copied into it. {remedy}")
         plan: KeepPhysicalCopy | ContinueWithCopy
+        # An interrupted run has checked and prepared this copy, and may have started its replication.
         if earlier is not None and earlier.phase is Phase.REPLAYING:
             plan = ContinueWithCopy(earlier, read_position(session))
             check_gtids(session, cluster, plan.gtids)
@@ -222,15 +227,18 @@ class _Planner:
         # The copy is incomplete or unproven. The new plan's load may still keep its finished tables.
         if earlier.phase is Phase.LOADING:
             return False
+        # The earlier run has found that the copy differs from its original, so the data is copied again.
         if not self._options.accept_differences and FillReport.read(session).proof is Proof.DIFFERS:
             return False
-        if earlier.position and (at is None or not cluster.by_position):  # it goes by position, and has lost its place
+        # The copy is of a source without GTIDs. Its exact position is lost, or the source has turned GTIDs on since.
+        if earlier.position and (at is None or not cluster.by_position):
             return False
         if not self._is_wanted(earlier):
             return False
         # It has replicated as a user with a table filter, so it may lack rows.
         if earlier.phase is Phase.REPLAYING and cluster.find_filtered(session):
             return False
+        # The nodes must still have the binlogs that follow the copy, and no client may have written to it.
         return (
             cluster.can_continue(read_position(session), at)
             and not cluster.errant_gtids(session, read_position(session))
@@ -251,6 +259,7 @@ class _Planner:
     def _is_wrong_clone(self) -> bool:
         """Return whether an earlier run has cloned a backup, and the copy fails the check that follows the restart."""
         backup_id = restart_note(self._session)
+        # No clone has left its restart mark, or the clone was of a running server.
         if not backup_id:
             return False
         try:
@@ -271,6 +280,7 @@ class _Planner:
         if earlier.phase is Phase.REPLAYING and not self._cluster.errant_gtids(session, read_position(session)):
             return  # its new databases have come through replication
         inventory = Inventory.read(session)
+        # There is none after a clone, after a dump that was not understood, or from a release before 0.4.0.
         if inventory is not None:
             refuse_foreign(session, inventory.find_foreign(session))
 
@@ -315,6 +325,7 @@ class _Planner:
                     f"cannot clone {address}", Reason.SETTINGS, cause=obstacle, advice="Use --method dump"
                 )
             return plan_dump("" if session.dialect.is_mariadb else obstacle)  # nobody expects a clone of MariaDB
+        # A clone is possible, but installing its plugin could hang a server that has persisted settings of plugins.
         risk = install_risk(donor, CLONE) or install_risk(session, CLONE)
         if not risk:
             return CloneServer(record, gtids, donor)
@@ -338,7 +349,7 @@ class _Planner:
         elif self._options.method == "clone":
             job = Job.CLONE
         else:
-            job = Job.INSPECT
+            job = Job.INSPECT  # the method is chosen later, and its privileges are checked then
         if self._purpose is Purpose.REBUILD:  # it logs in again after the copy has replaced the server's accounts
             job |= Job.FILL
         return job

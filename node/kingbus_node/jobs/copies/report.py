@@ -72,6 +72,7 @@ class FillReport:
     def lines(self) -> Iterator[Text]:
         """Yield the sentences that tell the user of a finished command what was kept and compared."""
         if self.kept_accounts:
+            # A name has the form 'user'@'host'. The command's own login may be kept too, and have any host.
             are_local = all(name.endswith(tuple(map(quote, LOCAL_HOSTS))) for name in self.kept_accounts)
             yield f"Kept the server's own {'local ' if are_local else ''}accounts: {', '.join(self.kept_accounts)}."
         if self.kept_extensions:
@@ -84,12 +85,14 @@ class FillReport:
             yield f"Accepted these differences from {self.origin}: {summarize(self.differences)}."
             yield from _with_sql(self.differences)
             yield "The server is marked: it is no candidate, no donor and no source of backups."
+        # There was no comparison. A remark would give the reason, and a dump without fingerprints leaves none.
         elif not self.remarks:
             yield "The data was not compared, because it came without fingerprints."
         yield from self.remarks
 
     def to_json(self) -> dict[str, object]:
         """Return the report's fields in a command's JSON output."""
+        # These two states say only that a comparison is still to come.
         proof = Proof.NOT_COMPARED if self.proof in (Proof.LOADED, Proof.CLONED) else self.proof
         return {
             "compared": proof.value,

@@ -27,8 +27,9 @@ class Use(Flag):
 def refuse_if_in_use(
     session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address], allowed: Use | None = None
 ) -> None:
-    """Raise OperationError for a source, a replica, a member of a group, or one of the cluster's `managed` servers,
-    unless that is `allowed`.
+    """Raise OperationError for a server that shows any `Use` which is not `allowed`. By default, none is.
+
+    `managed` are the addresses of the cluster's source and candidates, as far as the caller knows them.
     """
     for use, text in _uses(session, variables, managed):
         if allowed is None or use not in allowed:
@@ -41,6 +42,7 @@ def _uses(session: DbaSession, variables: Mapping[str, str], managed: Iterable[A
     if readers := read_binlog_readers(session):
         reader = f"{readers[0].user}@{readers[0].host}"
         yield Use.SOURCE, f"is a live source: {reader} is reading its binlog. Use a new server"
+    # These are all channels but the one that Kingbus creates for a restore.
     for other in ReplicaChannel(session).others():
         if other.receiving or other.applying:
             yield Use.REPLICA, f"is a live replica of {other.address}. Use a new server"

@@ -29,6 +29,7 @@ def refuse_source(session: DbaSession, variables: Mapping[str, str], cluster: Cl
     """Raise OperationError for the cluster's source, under any address, and for a server with its identity."""
     name = session.dialect.identity_variable
     if ServerIdentity.of(variables).name == cluster.source_identity.name:
+        # MySQL keeps its server_uuid in auto.cnf. MariaDB has none, and is known by its server_id.
         remedy = "delete its auto.cnf and restart it" if session.dialect.has_server_uuid else _new_id(session, cluster)
         raise OperationError(
             f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}. If it is another "
@@ -56,6 +57,7 @@ def choose_server_id(session: DbaSession, variables: Mapping[str, str], cluster:
     owner = _taken_ids(cluster).get(own)
     if owner is None:
         return own
+    # The server runs MariaDB or MySQL 5.7, or ignores persisted settings.
     if not session.can_persist:
         raise OperationError(
             f"{session.address} has the server_id {own}, which belongs to {owner}. To change it permanently, "

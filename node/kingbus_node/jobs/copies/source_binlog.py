@@ -53,10 +53,12 @@ def served_position(at_source: FilePosition, earlier: LogState) -> FilePosition 
     None if it cannot follow the `earlier` state of the log.
     """
     last = earlier.file
+    # The log has no file yet, or the position is before its end, as after a reset of the source.
     if last is None or not at_source.reaches(last.source_end):
         return None
     if at_source.file == last.source_name:
         return at_source._replace(file=last.name)
+    # The source has started a few further files since.
     if follows_closely(at_source.file, last.source_name):
         return at_source._replace(file=served_name(at_source.file, last.name, last.source_name))
     return None
@@ -68,6 +70,7 @@ def read_anchor(login: Login, address: Address, at_source: FilePosition, earlier
     """
     position = served_position(at_source, earlier)
     events = _first_events(login, address, at_source._replace(offset=FIRST_POSITION), 1)
+    # The position does not continue the log, or the source cannot send the first event of that file.
     if position is None or not events or events[0][4] != EventType.FORMAT_DESCRIPTION:
         raise other_history(address)
     return Anchor(position, EventHeader.parse(events[0]).timestamp)
@@ -79,6 +82,7 @@ def check_archive_end(catalog: ArchiveCatalog, end: LogState, login: Login, addr
     """
     position = file_position(end)
     entry = None if position is None else find_entry(catalog, position, catalog.first_from(1) or 1, end.index)
+    # The archive has no last event, or a dump cannot ask for its offset, or it spans several packets.
     if end.file is None or entry is None or entry.end_pos > _MAX_OFFSET or entry.packets[-1] >= CONTINUATION:
         raise OperationError(
             f"cannot compare the end of the archive with {address}. Run FLUSH BINARY LOGS there, and try again after "

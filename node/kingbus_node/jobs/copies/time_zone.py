@@ -63,8 +63,10 @@ def lacks_gtid(position: ExecutedSet, gtid: str) -> bool:
 def check_replica_time_zone(
     session: DbaSession, cluster: ClusterView, position: ExecutedSet, at: FilePosition | None
 ) -> None:
-    """Refuse a server that would apply a statement in another time zone than the source did. Its copy has the GTIDs
-    `position`, and starts `at` a file and position, or else after those. Raises OperationError and ServerError.
+    """Refuse a server that would apply a statement in another time zone than the source did.
+
+    Its copy has the GTIDs `position`. `at` is the copy's binlog position if the source has no GTIDs, and otherwise
+    None. Raises OperationError and ServerError.
 
     A replica gets the source's very bytes, so unlike a restore, it cannot be given another zone for a statement.
     """
@@ -74,6 +76,7 @@ def check_replica_time_zone(
         return
     events = _events_after(cluster, position, at, session.tick)
     refuse_zone_statements(session, source, events, lambda gtid: lacks_gtid(position, gtid))
+    # The source's sessions use its system zone by default, so such a statement may still come.
     if source.global_values.get("time_zone") == "SYSTEM":
         session.observer.note(
             f"{_describe_zones(session, source)}. A later ALTER TABLE that converts times would store other values "

@@ -45,6 +45,7 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
         # The definition differs, or the backup has no sums of the rows, or the engine has no transactions.
         if findings.result().differences or not (stored.chunks and table.has_snapshots):
             return lambda: None
+        # The stored ranges apply only if the table is divided by the same key as in the backup.
         ranges = [chunk.range for chunk in stored.chunks] if stored.key == table.key_digest else [WHOLE_TABLE]
         sums = [*map(table.start, ranges)]
 
@@ -58,7 +59,8 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
 
     with Snapshot(lambda: session.login.connect(session.address), connections=_CONNECTIONS, tick=tick) as snapshot:
         snapshot.begin()
-        # A dump changes a database's collation while it creates some programs.
+        # A dump changes a database's collation while it creates some programs. If the load has stopped there, the
+        # database is not as expected, and none of its tables is kept.
         databases = read_programs(snapshot, lambda name: name.kind is Kind.DATABASE)
         right = {name.database for name, found in databases if found == expected.objects.get(name)}
         catalog = Catalog(snapshot, lambda name: name.database in right and name in expected.objects, expected.dialect)

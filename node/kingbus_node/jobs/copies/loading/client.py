@@ -141,9 +141,11 @@ class ClientProcess:
             advice = "An unfinished clone leaves such directories. Use a newly initialized server, or another clone"
             return OperationError(self._failure, Reason.NOT_EMPTY, cause=error, advice=advice)
         text = re.sub(r" near '.*", "", error.text)  # that part of the statement may have a password's hash
+        # The dump puts a table into a general tablespace that this server lacks.
         if error.code in NO_TABLESPACE:
             text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
         code = f" {error.code}" if error.code else ""
+        # The client gives no line for an error in connecting, for example.
         place = f" at line {line}" if line > 0 else ""
         return self.failure(f"ERROR{code}{place}: {text}")
 
@@ -175,6 +177,7 @@ class ClientProcess:
         """Wait for a client that has closed its pipes. Raises OperationError unless it was done, and has succeeded."""
         code = self._process.wait()
         self.check()
+        # It has failed, or has exited before `finish` closed its input. A negative code is a signal.
         if code or not self._input.closed:
             said = self._complaint.decode(errors="replace") if code > 0 else ""
             raise self.failure(said or f"exit code {code}")
@@ -194,8 +197,10 @@ class ClientProcess:
     def _add_error(self, line: int, error: QueryError) -> None:
         """Keep an error for `take_errors`, or raise it if the load cannot go on. `line` is as the client counts."""
         found = ClientError(line - self._own_lines, error)
+        # An error in the line of `ask`'s own query means that no answer is going to come.
         may_go_on = is_about_object(error.code) and line != self._question_line
-        if not may_go_on and error.code != ER.ERROR_DURING_COMMIT:  # see `TableRows.recover`
+        # MariaDB fills an empty table in bulk, and reports a duplicate row only at the commit.
+        if not may_go_on and error.code != ER.ERROR_DURING_COMMIT:
             raise self.failure_at(found)
         self._errors.append(found)
 

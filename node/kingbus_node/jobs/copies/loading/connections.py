@@ -116,6 +116,7 @@ class LoadConnections:
         with contextlib.closing(connection):
             while job := self._take():
                 try:
+                    # The session keeps its settings from the previous job, which are often the same.
                     if job.setup != setup:
                         setup = job.setup
                         for statement in setup:

@@ -98,6 +98,7 @@ class DumpOutline:
         rest = b""
         for chunk in self.encode():
             *lines, rest = (rest + chunk).split(b"\n")
+            # The first line has the format's version, and is no entry.
             yield from (OutlineEntry(*json.loads(line)) for line in lines if line.startswith(b"["))
 
     def collect(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -125,6 +126,7 @@ class DumpOutline:
     def _add(self, piece: DumpPiece) -> None:
         """Add the dump's next piece. Raises NotUnderstoodError if it may belong to any table."""
         kind, text, database, table = piece
+        # The dump could not be split from here on, or it names a table before any USE.
         if kind is PieceKind.UNREAD or (table and not database):
             raise NotUnderstoodError
         if kind is PieceKind.SETTING:
@@ -156,15 +158,17 @@ class DumpOutline:
         entry = OutlineEntry(
             Kind.TABLE, database, table, sql=text.decode("latin-1"), collation=self._collation, sql_mode=self._sql_mode
         )
-        if table:
+        if table:  # the statement drops, creates, locks or analyzes this table
             self._tables.add((database, table))
             return entry
         if kind in (PieceKind.USE, PieceKind.DATABASE):
             return entry._replace(kind=Kind.DATABASE)
+        # The statement changes a table, but not in a form that the dump tools write, so that table is unknown.
         if _CHANGES_TABLE.match(text):
             raise NotUnderstoodError
         if not database or (statement := entry.definition) is None:
             return None
+        # A trigger is loaded with its table. The word alone may also be in a routine, so the statement is parsed.
         if kind is PieceKind.PROGRAM and b"TRIGGER" in text.upper():
             parser = ChangeParser(statement.text, statement)
             changes = parser.changes()

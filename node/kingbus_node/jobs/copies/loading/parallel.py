@@ -87,12 +87,13 @@ class ParallelLoad:
             table.size += len(piece.text)
             if is_handed_over:
                 return
-            self._connections.wait(name)
-        else:
+            self._connections.wait(name)  # the client runs these rows itself, after the table's earlier ones
+        else:  # the piece is not among the rows of the open table, so those have ended
             self._end_table()
             self._table = self._open_table(piece)
             self._wait_before(piece)
         self._client.run(piece)
+        # Any statement may have changed the client's settings, or have left a transaction open.
         if kind is not PieceKind.COMMENT:
             self._settings = None
 
@@ -104,6 +105,7 @@ class ParallelLoad:
 
     def _open_table(self, piece: DumpPiece) -> _OpenTable | None:
         """Return the table that a piece creates, if its rows may go to the further connections."""
+        # The database is '' if the dump has had no USE yet.
         if piece.kind is not PieceKind.CREATE_TABLE or piece.database in ("", *SYSTEM_SCHEMAS):
             return None
         plan = TablePlan.of(piece.text)
@@ -111,6 +113,7 @@ class ParallelLoad:
 
     def _wait_before(self, piece: DumpPiece) -> None:
         """Wait for the jobs that a statement could interfere with: those of its own table, or else all."""
+        # `_table` is set here only if this piece creates an InnoDB table.
         is_unrelated = self._table is not None and not self._table.plan.has_foreign_keys
         is_harmless = piece.kind in (PieceKind.USE, PieceKind.DROP_TABLE) and piece.database not in SYSTEM_SCHEMAS
         if is_unrelated or is_harmless:
@@ -137,9 +140,11 @@ class ParallelLoad:
             table.keys = _LateKeys(piece.table, table.plan)
             # With the checks on, the server keeps an index that another table's foreign key needs.
             self._connections.submit(TableJob(table.name, (*setup, b"SET foreign_key_checks = 1"), table.keys.drop))
-        # MariaDB locks an empty table for its first INSERT.
+        # `table.setup` is empty for the table's first job. That runs alone, because MariaDB locks an empty table for
+        # its first INSERT.
         is_alone = not (table.plan.any_order and table.setup)
         table.setup = setup
+        # Text in pure ASCII means the same in latin1 as in UTF-8, and the server parses latin1 faster.
         if table.plan.ascii_setting and _READS_UTF8 in setup[0] and piece.database.isascii() and piece.text.isascii():
             setup += (table.plan.ascii_setting,)
         self._connections.submit(TableJob(table.name, setup, self._client.inserter(piece), len(piece.text), is_alone))
@@ -151,7 +156,7 @@ class ParallelLoad:
         self._table = None
         if table is None:
             return
-        if table.keys is not None:
+        if table.keys is not None:  # a job was queued to drop its plain indexes
             self._await_client()
             self._connections.submit(TableJob(table.name, table.setup, table.keys.add))
         if table.plan.has_foreign_keys:  # creating a parent locks its children

@@ -121,6 +121,7 @@ class _PieceReader:
             piece = self._read_rows(rows) if rows else self._read_other()
             if piece:
                 yield piece
+            # The rows are longer than a piece may be. Any other incomplete statement needs more of the dump.
             elif rows and self._left() > MAX_ROWS and not self._has_carriage_returns():
                 yield from self._long_rows()
             elif self._left() > _MAX_STATEMENT or not self._read_more():
@@ -146,6 +147,7 @@ class _PieceReader:
         return DumpPiece(kind, text, database or self._database, table)
 
     def _has_carriage_returns(self) -> bool:
+        """Return whether the buffer's first line ends as on Windows."""
         end = self._data.find(b"\n", self._at)
         return end > 0 and self._data[end - 1 : end] == b"\r"
 
@@ -167,6 +169,7 @@ class _PieceReader:
         if not end or self._has_carriage_returns():
             return None
         if start.re is _LONG_VALUE:
+            # Kingbus builds a long value in user variables, and sets them to NULL after the INSERT that uses them.
             self._has_long_values = not self._data.endswith(b" = NULL;\n", self._at, end)
             return self._take(PieceKind.OTHER_ROWS, end, self._table)
         # In a file that was edited, the line may end within a value. Then no further INSERT follows it.
@@ -192,6 +195,7 @@ class _PieceReader:
             return self._take(PieceKind.COMMENT, comments.end())
         if data[at : at + len(b"DELIMITER")].upper() != b"DELIMITER":
             return self._read_statement()
+        # The line is incomplete so far, or is not spelt as the dump tools do.
         if (start := _DELIMITER.match(data, at)) is None:
             return None
         if data.startswith(_FLOATS_START, at):
@@ -200,6 +204,7 @@ class _PieceReader:
         return self._read_program(start)
 
     def _read_floats(self) -> DumpPiece | None:
+        """Read one table's transaction of FLOAT corrections, or the DELIMITER line that ends them all."""
         if self._data.startswith(_DELIMITER_END, self._at):
             self._is_in_floats = False
             return self._take(PieceKind.DELIMITER, self._at + len(_DELIMITER_END))
@@ -219,6 +224,7 @@ class _PieceReader:
     def _read_statement(self) -> DumpPiece | None:
         """Read any other statement up to its semicolon, and tell its kind by the first of `_FORMS` that it matches."""
         last = next((token for token in _TOKEN.finditer(self._data, self._at) if token.lastgroup), None)
+        # The buffer ends within the statement, a quote or a comment, or the statement does not end its line.
         if last is None or last.lastgroup != "end":
             return None
         head = self._data[self._at : min(last.end(), self._at + _HEAD)]

@@ -30,6 +30,7 @@ _FOR_ALTER: Final = (
 @contextlib.contextmanager
 def before_events_expire(run: RunStatement, sql: bytes) -> Iterator[None]:
     """Set the session's clock back for the events that `sql` creates. A server silently drops one that has expired."""
+    # The SQL creates no event that runs only once or has an end.
     if not (times := _LAST_RUN.findall(sql)):
         yield
         return
@@ -54,6 +55,7 @@ def announce_role(run: RunStatement, role: bytes, *, may_grant: bool) -> None:
     """Make MariaDB know a role until its next FLUSH PRIVILEGES, and leave the grant tables as they are.
 
     A dump's accounts take effect only after the load, and the server takes an unknown role for the user `role`@`%`.
+    `may_grant` says that the load's account has GRANT OPTION.
     """
     name = b"X'%b'" % unquote(role).encode(errors="surrogateescape").hex().encode()
     rows = {table: b"FROM mysql.%b WHERE (User = %b AND Host = '')" % (table, name) for table in _GRANT_TABLES}
@@ -75,12 +77,14 @@ def with_dropped_columns(run: RunStatement, trigger: bytes) -> Iterator[None]:
     """Give a trigger's table the columns that the trigger names, and that it lacks. They are virtual, so that InnoDB
     touches no row.
     """
+    # The trigger's table was not recognized, so the server is going to refuse the trigger again.
     if (table := _TRIGGER_TABLE.search(trigger)) is None:
         yield
         return
     alter = b"ALTER TABLE %b " % table[1]
     names = (name if name[:1] in b'`"' else b"`%b`" % name for name in dict.fromkeys(_ROW_COLUMN.findall(trigger)))
     run(_FOR_ALTER)
+    # Adding a column fails if the table has it already. `attempt` returns None on success.
     added = [name for name in names if attempt(run, alter + b"ADD %b INT AS (NULL) VIRTUAL" % name) is None]
     run(b"SET sql_mode = @kingbus_mode")
     yield

@@ -37,6 +37,7 @@ class Refusals:
     def add_object(self, label: str, sql: bytes, error: QueryError, remark: str = "") -> None:
         """Record a statement, unless its object has an earlier one. `label` is as in ``view shop.latest``."""
         text = _shorten(sql, _SQL_BYTES)
+        # The statement may have a password, as in CREATE USER or the CONNECTION of a FEDERATED table.
         if _HAS_SECRET.search(sql.decode(errors="replace")):
             reason, text = _without_values(error, text, shortest=0)
         else:
@@ -81,6 +82,7 @@ def _without_values(error: QueryError, sql: str, shortest: int) -> tuple[str, st
     """
 
     def hide(found: re.Match[str]) -> str:
+        # A name in backticks is no secret.
         return found[0] if found[0][0] == "`" or len(found[0]) - 2 < shortest else _HIDDEN
 
     # A server does not escape what it quotes, so there is no telling where that ends.

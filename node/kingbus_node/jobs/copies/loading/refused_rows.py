@@ -86,6 +86,7 @@ class TableRows:
             statement = b"%b %b" % (head[0], b",".join(some))
             if not some or (failure := attempt(run, statement)) is None:
                 return
+            # A table without transactions has kept the rows before the one at fault.
             rest = some[count_kept() :]
             if len(some) == 1:
                 self._refusals.add_rows(self.name, statement, failure)
@@ -95,19 +96,23 @@ class TableRows:
 
         rows = rows[count_kept() :]
         run(b"SET @kingbus_checks = @@unique_checks, unique_checks = 1")  # not in bulk
+        # Without a list of columns, the values go by their places, so no column can be dropped.
         with self._without_virtual_columns(run) if head["columns"] else contextlib.nullcontext():
             store(rows)
         run(b"SET unique_checks = @kingbus_checks")
 
     @contextlib.contextmanager
     def _without_virtual_columns(self, run: RunStatement) -> Iterator[None]:
-        """MySQL computes a virtual column at each INSERT, but not when the column is added. So a table can have older
+        """Drop the table's virtual columns for the duration of the block, as far as that is possible.
+
+        MySQL computes a virtual column at each INSERT, but not when the column is added. So a table can have older
         rows for which it fails. Dropping and adding it in place touches no row.
         """
         alter = f"ALTER TABLE {quote_name(self.name[1])}"
         dropped = []
         with self._altering:
             for name, clause in _detachable_columns(self.definition):
+                # `attempt` returns the error: the server cannot drop this column in place, so the rest stay too.
                 if attempt(run, to_bytes(f"{alter} DROP {name}") + _IN_PLACE):
                     break
                 dropped.append((name, to_bytes(f"{alter} ADD {clause}")))
@@ -129,6 +134,7 @@ def _plain_definitions(table: CreateTable) -> Iterator[str]:
     bare = []
     collated = []
     for column in table.columns:
+        # A column's `collation` may be empty, only a character set, or a collation such as utf8mb4_bin.
         charset, is_collated, _ = column.collation.partition("_")
         definition = f"{column.quoted_name} {column.declaration}"
         if charset:
@@ -153,6 +159,7 @@ def _detachable_columns(table: CreateTable) -> Iterator[tuple[str, str]]:
     needed = {word.lower() for item in (*table.constraints, table.partitioning) for word in item}
     for place, column in reversed(list(enumerate(table.columns))):
         words = items[place]
+        # A stored column may be generated from an earlier virtual one, which must then stay.
         if not column.is_virtual:
             needed.update(word.lower() for word in words)
         elif column.quoted_name.lower() in needed:

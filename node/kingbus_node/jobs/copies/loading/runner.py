@@ -85,6 +85,7 @@ class LoadingClient:
             elif kind in _ROWS:
                 self._run_rows(piece)
             elif kind in (PieceKind.COMMENT, PieceKind.DELIMITER, PieceKind.UNREAD):
+                # These are not awaited: they run nothing, or if UNREAD, may end in the middle of a statement.
                 process.send(piece.text)
                 process.check()
                 if kind is PieceKind.DELIMITER:
@@ -102,6 +103,7 @@ class LoadingClient:
     def inserter(self, piece: DumpPiece) -> Callable[[RunStatement], None]:
         """Return the work by which another connection inserts rows into the InnoDB table that was defined last."""
         assert self._table is not None
+        # The rows of a table that the server has refused, and that has no stand-in, are left out.
         return (lambda _: None) if self._table.name in self._missing else partial(self._table.insert, piece.text)
 
     def commit_and_select(self, expressions: Sequence[str]) -> list[str]:
@@ -178,12 +180,14 @@ class LoadingClient:
         """Record that the server has refused the statement `sql`, or raise OperationError if the load cannot go on."""
         kind, name = _subject(sql, piece.database)
         is_system_table = kind == "TABLE" and piece.database in SYSTEM_SCHEMAS
+        # The rest of the dump may rely on the statement, or the error is about the server, such as a full disk.
         if not kind or is_system_table or not is_about_object(found.error.code):
             raise self._process.failure_at(found)
         names_dropped_column = kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR
         if names_dropped_column and self._retry_trigger(sql, _delimiter(piece)):
             return
         remark = ""
+        # A refused table gets a plainer one for its rows. If that fails too, or for a sequence, they are skipped.
         if piece.kind is PieceKind.CREATE_TABLE and self._table is not None:
             if kind == "TABLE" and self._table.create_stand_in(self._execute):
                 remark = ", so a table with only its columns has its rows"
@@ -222,7 +226,7 @@ def _subject(sql: bytes, database: str) -> tuple[str, str]:
             return verb, ""
         if verb not in ("CREATE", "ALTER") or kind in ("DATABASE", "SCHEMA"):
             return "", ""
-        if kind not in _NAMED_IN_DATABASE:
+        if kind not in _NAMED_IN_DATABASE:  # such as an account
             return kind, ""
         if kind == "PACKAGE" and tokens.skip("BODY"):
             kind = "PACKAGE BODY"

@@ -64,6 +64,7 @@ def _survives_alter(table: CreateTable) -> bool:
     again, which can change text outside ASCII. And an index on an expression is also a hidden column.
     """
     words = [word for word in table.words if word != "="]
+    # The text of a COMMENT is no expression, and may have any characters.
     code = (word for before, word in pairwise(words) if before != "comment" or word[0] != "'")
     is_plain = all(word.isascii() and "\\" not in word and "\n" not in word for word in code)
     keys = (item for item in table.constraints if "key" in item)
@@ -79,6 +80,7 @@ def _late_keys(table: CreateTable) -> tuple[tuple[bytes, bytes], ...]:
         if item[0] == "key" and len(item) > 1:
             # Its line may end with that of an executable comment, which is no word.
             definition = table.text[item[0].start :].partition("\n")[0].removesuffix(",")
+            # This index must stay. So must the earlier ones, which would otherwise be added after it.
             if _first_column(item) in needed or not definition.isascii():
                 keys.clear()
             else:

@@ -33,6 +33,7 @@ class SeparateAccounts:
                     privileged.add((str(user), str(host)))
                 else:
                     ordinary.add((str(user), str(host)))
+        # An account that is privileged on only one of the servers is a real difference.
         self._names |= privileged - ordinary
 
     def explains(self, difference: Difference) -> bool:

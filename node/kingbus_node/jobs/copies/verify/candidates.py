@@ -56,6 +56,7 @@ def verify_candidates(context: JobContext, patience: float) -> Iterator[Candidat
 def _read_candidates(context: JobContext) -> dict[str, ServerHealth]:
     """Return the health of each managed server but the source, by its address."""
     status = context.client.status()
+    # The node's view may be out of date, or a new leader has not polled the servers yet.
     if context.client.stale or (status.failover != "off" and not status.servers):
         advice = Message("See ", suggest("status"))
         raise OperationError("no leader has reported the candidates, so they cannot be compared", advice=advice)

@@ -108,6 +108,7 @@ class _Comparison:
                     self._unsettled.pop(finding.name, None)
             self._settle_rows()
         except OperationError as error:
+            # REPLICATION means that a server has stopped following the source, or has fallen behind.
             if error.reason is not Reason.REPLICATION or not verdict.differences:
                 raise
             # A difference often stops replication, and it is still worth reporting.
@@ -119,7 +120,9 @@ class _Comparison:
     def _suspect_definitions(self, definitions: Comparison) -> list[ObjectName]:
         """Return the objects whose definitions the survey has found unequal. Record those that it could not compare."""
         separate = self._separate_accounts([*definitions.differences, *definitions.not_compared])
-        if self._scope.is_everything:  # a changed view or GRANT would look the same, so these must not pass as equal
+        # `not_compared` are unequal in parts that two server versions may spell differently. A changed view or GRANT
+        # would look the same, so a comparison of everything must not pass them as equal. One of tables only notes them.
+        if self._scope.is_everything:
             self._verdict.uncompared += [
                 Uncompared(one.name, f"the two versions may spell it differently ({', '.join(one.parts)})")
                 for one in definitions.not_compared

@@ -59,10 +59,10 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
         reading = _read(servers, pending)
         pending &= {*reading.differences, *reading.errors}
         confirmed = {name for name in pending if earlier is not None and reading.confirms(earlier, name)}
-        if confirmed:
+        if confirmed:  # the source's counters prove nothing if a server has had writes from elsewhere
             servers.check_one_source()
         for name in sorted(confirmed):
-            if name in reading.errors:
+            if name in reading.errors:  # a server could not open this table in either reading
                 yield Uncompared(name, reading.errors[name])
             else:
                 yield reading.differences[name]
@@ -110,7 +110,7 @@ def _counted(counters: DdlCounters, kind: Kind) -> tuple[int, ...]:
             return (counters.accounts,)
         case Kind.TABLE:
             return (counters.tables,)
-        case Kind.VIEW | Kind.TRIGGER:
+        case Kind.VIEW | Kind.TRIGGER:  # DDL on a table can change these too
             return counters.tables, counters.programs
         case _:
             return (counters.programs,)

@@ -91,6 +91,7 @@ class _ReplicaCheck:
                 self._replica,
                 Endpoint(self._login, source),
                 self._observer,
+                # If --against names the server on which writes are held up, there is no third server.
                 against=None if source == request.against else against,
                 scope=scope,
                 log=None if cluster is None else cluster.state,
@@ -127,6 +128,8 @@ class _ReplicaCheck:
             if stand_still:
                 return None, other.address
             raise
+        # The other server takes the source's part if it is the source, or if the two stand still. Otherwise both are
+        # running replicas, whose writes can be held up only on the cluster's source.
         if stand_still or identity.name == cluster.source_identity.name:
             return cluster, other.address
         return cluster, cluster.source
@@ -140,6 +143,7 @@ class _ReplicaCheck:
                 self._notes.append(f"{session.address} is a filtered replica. Compared only the tables {table_filter}.")
                 scope = scope.narrowed(AllowedTables(table_filter, ignore_case=ignore_case).allows)
             for channel in read_channels(session):
+                # The server has filters of its own, such as replicate-do-db.
                 if not channel.filters.keys().isdisjoint(TABLE_FILTERS):
                     options = ", ".join(channel.filter_options)
                     self._notes.append(f"{session.address} has {options}. Compared only the tables that it replicates.")
@@ -182,6 +186,7 @@ class _ReplicaCheck:
         """Remove the marks of an equal replica, if that was asked for and the comparison has covered them."""
         replica = self._sessions[0]
         for mark in read_marks(replica):
+            # Comparing only some tables can remove only a mark that says that those very tables were not compared.
             tables = marked_tables(replica, mark) if mark is Mark.NOT_COMPARED else []
             covers_tables = bool(tables) and all(ObjectName.of_table(*table) in scope for table in tables)
             # The session has that job only if `_prepare_marks` has locked the replica to remove its marks.
@@ -196,6 +201,7 @@ class _ReplicaCheck:
     def _tell_cluster(self, cluster: ClusterView, outcome: Outcome, scope: Scope, started: float) -> None:
         """Record a candidate's result in the cluster, and note whether the cluster still doubts the server's data.
 
+        A doubt is the cluster's record that a server may lack rows, as after a crash, and prevents its promotion.
         `started` is the `time.monotonic` at which the comparison began.
         """
         identity = read_identity(self._sessions[0]).key
@@ -208,6 +214,7 @@ class _ReplicaCheck:
             try:
                 self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)
             except AdminError as error:
+                # Removing the cluster's doubt was the point of --clear-mark, so this failure is the command's.
                 if clears and doubt:
                     raise OperationError(
                         f"{self._request.server} equals the source, but keeps its mark, and so still cannot be "
@@ -218,7 +225,7 @@ class _ReplicaCheck:
                     self._notes.append(Message("The cluster has not recorded this result: ", as_clause(error), "."))
                     return  # the source may lack rows itself, and then no remedy for the doubt works
             else:
-                if not is_equal:
+                if not is_equal:  # the cluster has just recorded the difference
                     doubt = Doubt.DIFFERS
         if doubt:
             self._notes.append(self._describe_doubt(doubt, cluster.source, outcome, is_equal=is_equal))

@@ -79,7 +79,9 @@ class RowCheck:
         self._servers = servers
         self._catalogs = catalogs
         self._name = name
-        self._key = suspect.key  # the digest of the key that the ranges are of; '' if the table can only be read whole
+        # The digest of the key that the ranges are of. It is '' if the table can only be read whole, and None until
+        # `_open` if the survey has not read its rows.
+        self._key = suspect.key
         self._pending = [_piece(pair, 1) for pair in suspect.pairs]
         self.rows = suspect.equal_rows
         self._surveyed = suspect.row_counts
@@ -145,7 +147,7 @@ class RowCheck:
 
     def _prepare_retry(self, error: QueryError) -> bool:
         """Record the error of a round as the `_obstacle`, and return whether another round may succeed."""
-        if error.code in TIME_LIMIT_ERRORS:
+        if error.code in TIME_LIMIT_ERRORS:  # a read has run into the limit of `_limiting_reads`
             self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
             return True
         self._obstacle = str(error)
@@ -176,8 +178,10 @@ class RowCheck:
                 return False
             raise
         self._copy = copies.open(self._name)
+        # The table's engine stores no rows itself, as with BLACKHOLE.
         if not (self._original.has_rows and self._copy.has_rows):
             return False
+        # An engine such as MyISAM has no snapshots: a read sees the latest rows, and writers wait for it.
         self._has_snapshots = self._original.has_snapshots and self._copy.has_snapshots
         is_keyed = self._may_use_key and self._original.key == self._copy.key
         key = self._original.key_digest if is_keyed else ""
@@ -207,6 +211,7 @@ class RowCheck:
             if pairs is not None:
                 self._record(pairs)
                 return True
+            # The lock has failed, so this round goes on without one, and later rounds narrow the ranges down.
             self._is_busy = True
             if not self._key and first.rows > _ROUND_ROWS:  # too long to read on the chance that no write is in flight
                 return False
@@ -220,6 +225,7 @@ class RowCheck:
             started = [self._start_sum(side, pieces) for side in self._servers.sides]
             pairs = self._pairs(pieces, started)
         except QueryError as error:
+            # Cutting the range helps only against the time limit, and only if it has a key and many rows.
             if error.code not in TIME_LIMIT_ERRORS or not self._key or first.rows <= _FEW_ROWS:
                 raise
             self._pending[:1] = self._split(first)  # smaller ranges may be read within the time limit
@@ -227,6 +233,7 @@ class RowCheck:
         self.rows += sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
         is_narrowing = self._must_narrow or is_lagging
         self._pending[: len(pieces)] = self._still_unequal(pieces, pairs, is_narrowing=is_narrowing)
+        # A range that stays unequal after so many readings needs a lock, so reading it again was no progress.
         return first.tries < _STUBBORN or pairs[0].expected == pairs[0].actual
 
     def _still_unequal(self, pieces: Sequence[_Piece], pairs: Sequence[Pair], *, is_narrowing: bool) -> list[_Piece]:
@@ -262,6 +269,7 @@ class RowCheck:
         if lag > _MOST_LAG:
             self._obstacle = _LAGS
             return None
+        # Single rows are locked only as a last resort: in a small range that is still unequal after all the cutting.
         can_lock_rows = self._has_snapshots and is_stubborn and first.rows <= _FEW_ROWS
         if can_lock_rows and self._must_narrow:
             return row_lock(self._original.selection(first.keys))
@@ -278,13 +286,13 @@ class RowCheck:
         requested = time.monotonic()
         started = None
         with servers.holder.hold(lock) as hold:
-            if hold is None:
+            if hold is None:  # the lock was not granted in time
                 self._obstacle = f"it seems to differ, but transactions on {servers.source.address} kept it locked"
             else:
                 self._obstacle = "it seems to differ, but both servers could not be read while its writes were held up"
                 if servers.begin_held(hold):
                     started = self._start_held(pieces, hold)
-                if not hold.is_intact():
+                if not hold.is_intact():  # the lock has a time limit, and has ended too early
                     started = None
         servers.tick(time.monotonic() - requested)  # the writers get at least half of the time
         return None if started is None else self._pairs(pieces, started)
@@ -332,6 +340,7 @@ class RowCheck:
         if unequal:
             self._servers.check_one_source()
             self._is_different = True
+        # Single rows are looked for only by a key, and only while the table has few differences.
         should_name = bool(self._key) and len(self._named) + len(self._wide) + len(unequal) <= _MOST_NAMED
         parts: list[_Piece] = []
         for pair in pairs:
@@ -354,6 +363,7 @@ class RowCheck:
             named = locate_rows(self._original, self._copy, [pair])
         except QueryError:  # after DDL
             named = []
+        # If the search could not narrow the range, it returns nothing, or the description of the same range.
         if named and named != describe_ranges(self._copy, [pair]):
             self._named += named
         else:
@@ -387,6 +397,7 @@ def _piece(pair: Pair, tries: int) -> _Piece:
 def _cut(table: Table, keys: KeyRange, rows: int) -> list[KeyRange]:
     """Cut a range into adjacent ones with that many rows each."""
     ranges = []
+    # The cutting ends when too few rows are left, or when the next bound would not make the range smaller.
     while (last := table.key_at(keys, rows - 1)) not in (None, keys.after, keys.last):
         ranges.append(KeyRange(keys.after, last))
         keys = KeyRange(last, keys.last)

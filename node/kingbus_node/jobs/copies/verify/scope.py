@@ -60,15 +60,18 @@ def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest
         *((_like(pattern), True) for pattern in listed("Wild_Do_Table")),
         *((_like(pattern), False) for pattern in listed("Wild_Ignore_Table")),
     ]
+    # A table that no rule matches is applied only if there is no Do rule.
     by_default = not any(is_applied for _, is_applied in rules)
 
     def test(name: TableName) -> bool:
         database = fold(name.database or "")
         both = fold(f"{name.database}.{name.table}")
+        # A Rewrite_DB rule names this database, so its tables do not correspond by name on the two servers.
         if database in rewritten:
             return False
         if do_databases and database not in do_databases:
             return False
+        # MySQL ignores Ignore_DB if there is a Do_DB.
         if not do_databases and database in ignored_databases:
             return False
         return next((is_applied for pattern, is_applied in rules if pattern.fullmatch(both)), by_default)

@@ -95,6 +95,7 @@ class Servers:
         self._log = log
         self._on_wait = on_wait
         self._all = {source, *compared}
+        # Only a MySQL source can be without GTIDs. Then its binlog file and offset are the position.
         self._by_position = source.session.dialect.has_gtid_mode and (
             read_variable(source.session, "gtid_mode") != GTIDS_ON
         )
@@ -205,8 +206,10 @@ class Servers:
         for channel in read_channels(server.session):
             if channel.source.name == self.source.identity.name:
                 return channel.applied.reaches(goal)
+            # The log is None if the caller compares without a cluster.
             if self._log is not None and channel.source.name == self._log.metadata.cluster_uuid:
                 # The server reads from the cluster, which may have its own name for the source's binlog file.
+                # It has none if the source's binlog does not continue the log, as after a reset.
                 if (served := served_position(goal, self._log)) is None:
                     raise other_history(self.source.address)
                 return channel.applied.reaches(served)

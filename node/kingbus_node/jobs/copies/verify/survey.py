@@ -88,6 +88,7 @@ class Survey:
             self._findings.compare_objects(*list_other_objects(self._servers, self._scope))
         originals, copies = list_tables(self._servers, self._scope)
         names = self._findings.compare_tables(originals.types.keys(), copies.types.keys())
+        # A table that the copy lacks may only be on its way there, and then its rows must be compared later.
         self.suspect_rows |= {name: SuspectRows() for name in originals.types.keys() - copies.types.keys()}
 
         def start(name: ObjectName) -> Callable[[], None]:
@@ -111,11 +112,13 @@ class Survey:
 
     def _start_rows(self, original: Table, copy: Table) -> Callable[[], None]:
         """Start to sum up a table on both servers, and return the function that compares the sums."""
+        # The table's engine stores no rows itself, as with BLACKHOLE.
         if not (original.has_rows and copy.has_rows):
             return lambda: None
         self.suspect_rows[original.name] = SuspectRows()  # until it is read
         is_alike = _have_same_columns(original, copy) and original.key_digest == copy.key_digest
-        # Such a table stays a suspect, and `rows` reads it later, if its columns turn out to be the same.
+        # The definitions differ, or the engine has no snapshots, like MyISAM. Such a table stays a suspect, and the
+        # module `rows` reads it later, if its columns turn out to be the same.
         if not (is_alike and original.has_snapshots and copy.has_snapshots):
             return lambda: None
         started = []
