@@ -1,4 +1,7 @@
-"""Tell the user what to do after a refusal."""
+"""Tell the user what to do after a refusal.
+
+A spare server is the empty server of --spare. The undo restores a backup on it, to get the rows that the binlog lacks.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +32,7 @@ def spare_helps(transaction: Transaction) -> bool:
     # A removal is a DROP or a TRUNCATE, the only DDL whose rows a spare server gives back.
     if transaction.refusal is None or transaction.removal is not None:
         return True
+    # Only the first obstacle is kept as the refusal, so the transaction may have other DDL as well.
     return transaction.refusal.obstacle in _LACKS_ROWS and not transaction.has_ddl
 
 
@@ -48,6 +52,7 @@ def with_advice(
     if not originals or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
         advice = Message()
     elif isinstance(refusal, InseparableError):
+        # --table or --type selects changes that cannot be told from the others in their transaction.
         command = suggest("binlogs undo", *arguments, "--whole-transactions")
         advice = Message("If the other changes of these transactions were wrong too, undo them all: ", command)
     else:
@@ -91,7 +96,10 @@ def _are_innodb(source: DbaSession, names: Sequence[TableName]) -> bool:
 
 
 def _cascaded_tables(source: DbaSession, originals: Sequence[OriginalTransaction]) -> list[TableName]:
-    """Return the tables to which the source's present foreign keys can pass the transactions' row changes on."""
+    """Return the tables to which the source's present foreign keys can pass the transactions' row changes on.
+
+    Transactions with DDL are left out, because DDL does not cascade.
+    """
     parents = {
         table for original in originals if not original.transaction.has_ddl for table in original.transaction.tables
     }
@@ -110,6 +118,7 @@ def _restore(first: OriginalTransaction, tables: Sequence[TableName]) -> Suggest
     # If no table is known, the user has to fill in the placeholder.
     names = [str(table) for table in tables] or ["DATABASE.TABLE"]
     options = [word for name in names for word in ("--table", name)]
+    # The name of a transaction without a GTID is its FILE:POSITION.
     if first.has_gtid:
         return suggest("restore", "--into", "HOST:PORT", *options, "--before-gtid", first.name)
     return suggest("restore", "--into", "HOST:PORT", *options, "--until-position", first.name)

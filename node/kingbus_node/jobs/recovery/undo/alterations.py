@@ -21,8 +21,10 @@ _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO")
 def altered_tables(
     statement: Statement, tables: Collection[TableName], fold: Callable[[str], str]
 ) -> dict[TableName, Alter | None]:
-    """Return those of `tables` that a statement may have altered, each with the way; None if it may have been dropped,
-    emptied or replaced. `fold` returns a name as the server compares it.
+    """Return those of `tables` that a statement may have altered, each with what it has done to the columns.
+
+    That is None if the table may have been dropped, emptied or replaced. `fold` returns a name as the server compares
+    it.
     """
     altered: dict[TableName, Alter | None] = {}
     # A statement that is not ASCII may have two readings: in the session's character set, and in UTF-8.
@@ -32,6 +34,7 @@ def altered_tables(
             parser = ChangeParser(text, statement)
             named = [change.table for change in parser.changes() if change.kinds[0] is ChangeKind.DDL]
             found = {table for table in tables if any(_covers(name, table, fold) for name in named)}
+            # Maintenance such as ANALYZE TABLE is DDL too, but changes no data.
             if found and not changes_no_data(statement) and not _keeps_table(parser):
                 altered |= dict.fromkeys(found, _read_alter(parser, statement))
         except (NotUnderstoodError, RecursionError):  # then any table counts whose name is in the text
@@ -48,9 +51,10 @@ def _covers(name: TableName, table: TableName, fold: Callable[[str], str]) -> bo
 
 def _keeps_table(parsed: ChangeParser) -> bool:
     """Return whether DDL leaves an existing table's columns and rows as they are."""
+    # DDL with TEMPORARY is about a session's own table, even if that has the name of a real one.
     if parsed.kind in ("INDEX", "TRIGGER") or parsed.temporary:
         return True
-    # MySQL logs it although the table exists.
+    # MySQL logs CREATE TABLE IF NOT EXISTS although the table exists. Only OR REPLACE would remove that table.
     return (parsed.verb, parsed.kind) == ("CREATE", "TABLE") and parsed.if_exists and not parsed.replaces
 
 

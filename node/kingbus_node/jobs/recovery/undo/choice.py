@@ -5,6 +5,9 @@ rest of the undo, and keys need no special case.
 
 A part is the changes of one transaction to one table. A scope is a set of bits that stand for its inserts, its deletes,
 and the updates of each column. Savepoints record the progress by scope, so one run can undo what another has left out.
+
+A statement's shape is the list of the tables that it has changed, and how. --table and --type select by shape, because
+the rows that a trigger writes count as the type of the statement that fired it. A piece is some rows of one event.
 """
 
 from __future__ import annotations
@@ -61,14 +64,14 @@ class Choice:
         return is_named and not any(pattern.matches(table, column) for pattern in self.kept)
 
     def kinds_in(self, part: TransactionPart, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
-        """Return the kinds of row change to undo in the statements of one shape, or by default in any."""
+        """Return the kinds of row change to undo in a part's statements of one shape, or by default in any."""
         # --column chooses only updates.
         if self.columns:
             return frozenset([ChangeKind.UPDATE])
         # Nothing in this part is left out by --table or --type.
         if part.selected is None:
             return frozenset(ChangeKind)
-        # A shape is the list of the tables that one statement has changed, and how.
+        # The caller gives a shape only if the selection differs between the part's statements.
         if shape:
             return part.selected[shape]
         return frozenset(chain.from_iterable(part.selected.values()))
@@ -77,13 +80,16 @@ class Choice:
         """Forget the transactions that cannot have changed a chosen column. Raises OperationError if none remains."""
         # Without --column, `Selection` has already removed the transactions that --type leaves out.
         if self.columns:
-            kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
+            # Without --type, any change of rows counts, because even a delete can cascade to a column by SET NULL.
+            kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}
             mistake.originals[:] = [
                 original
                 for original in mistake.originals
-                # A transaction has no kinds if none of its changes is to a selected table.
+                # `transaction.kinds` has, for each change to a selected table, the kinds that it may be. A transaction
+                # without any has no rows to undo, and stays.
                 if not original.transaction.kinds or any(map(kinds.intersection, original.transaction.kinds))
             ]
+        # --type or --column has ruled out every transaction.
         if not mistake.originals:
             raise OperationError(
                 f"the transactions have no change that matches {self}. The rows that a trigger has written count as "
@@ -123,6 +129,7 @@ class Choice:
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], tick: Callable[[], None]
     ) -> Iterator[tuple[Mistake, int]]:
         """Yield the changes to undo, and how many further ones that are chosen were undone by runs with a choice."""
+        # A part's `selected` is set if --table or --type selects only some of its changes.
         has_narrowed_part = any(part.is_partly_undone or part.selected is not None for part in mistake.parts)
         # No option and no earlier run has left anything out, so the changes need not be copied.
         if not str(self) and not has_narrowed_part:
@@ -149,6 +156,7 @@ class Choice:
             types = " or ".join(sorted(self.kinds))
             yield f"Only changes of the type {types} are undone, with the effects of their triggers and cascades."
         if others := chosen.left_out:
+            # Without --type, these are other changes to a table that --table reaches only by triggers or cascades.
             option = "--type" if self.kinds else "--table"
             yield f"The same transactions also made these changes, which {option} leaves out:"
             yield from (f"  {line}" for line in describe_counts(dict(reversed(others.items()))))
@@ -165,6 +173,7 @@ def _tables_with(pattern: ColumnPattern, tables: Mapping[TableName, TableDefinit
     for name, table in tables.items():
         if not pattern.table.may_match(name):
             continue
+        # The definition is None if the table does not exist now. A column with a `formula` is generated.
         if not table or any(pattern.matches(name, column.name) and not column.formula for column in table.columns):
             found.add(name)
     if not found:
@@ -229,6 +238,7 @@ class ChosenChanges(Mistake):
 
     def _add_part(self, part: TransactionPart, choice: Choice) -> None:
         """Add an empty part for the chosen changes of `part`, or one for each shape if the choice differs by shape."""
+        # A part whose statements have several shapes has a share for each of them.
         shapes = [share.shape for share in part.shares] if _differs_by_shape(part) else [None]
         for shape in shapes:
             scope = self._scope(part, choice.kinds_in(part, shape))
@@ -246,6 +256,7 @@ class ChosenChanges(Mistake):
     def _scope(self, part: TransactionPart, kinds: frozenset[ChangeKind]) -> int:
         """Return the scope that has these kinds of change, with the updates of only the chosen columns."""
         table = self._tables_by_name[part.table]
+        # Every column and every kind of change is chosen.
         if not table.kept and len(kinds) == len(ChangeKind):
             return WHOLE
         columns = sum(scope for at, scope in self._column_scopes(part).items() if at not in table.kept)
@@ -306,17 +317,20 @@ class ChosenChanges(Mistake):
             kind = piece.run.kind
             has_columns = bool(scope & ~(INSERTS | DELETES))
             chosen_rows = scope & _SCOPE_OF_ROWS.get(kind, 0)  # nonzero for a chosen insert or delete
+            # `done` is the scope that earlier runs have undone or skipped in these rows; 0 if they have done nothing.
             if scope == WHOLE and not done:
                 yield piece
             elif kind is ChangeKind.UPDATE and has_columns:
                 columns = _Columns(chosen=self._columns_in(piece.part, scope), done=self._columns_in(piece.part, done))
                 updates[piece.run.table, columns].append(piece)
             elif chosen_rows & done:
+                # These inserts or deletes are chosen, but an earlier run has dealt with them.
                 self.undone_before += piece.run.rows
             elif chosen_rows:
                 yield piece
             elif kind is not ChangeKind.UPDATE or piece.part.selected is not None:
-                # The plan lists these as left out. Updates count only if --table or --type has excluded them.
+                # These changes are not chosen, and the plan lists them as left out. It does not list the updates of a
+                # table in which the options for columns have left no column to undo.
                 self.left_out[piece.part.table, kind] += piece.run.rows
         for (_, columns), alike in updates.items():
             yield from self._narrow_updates(alike, columns)
@@ -337,6 +351,7 @@ class ChosenChanges(Mistake):
         restored = columns.chosen | columns.done
         is_left = updates.change(columns.chosen - columns.done)
         self.undone_before += int((updates.change(columns.chosen) & ~is_left).sum())
+        # None of these updates has changed a chosen column, other than those that earlier runs have undone.
         if not is_left.any():
             return
         # If only some changed inputs of a generated column or a CHECK are restored, no image has the right result.
@@ -351,6 +366,7 @@ class ChosenChanges(Mistake):
             first = start
             for is_wanted, alike in groupby(flags[first : first + run.rows]):
                 end = start + len(list(alike))
+                # A piece has consecutive rows, so it is cut around the updates that have nothing left to undo.
                 if is_wanted:
                     narrowed = RowRun(run.table, before[start:end], after[start:end], run.hides_cascades)
                     yield Piece(part, row + start - first, step + start - first, narrowed)
@@ -359,6 +375,7 @@ class ChosenChanges(Mistake):
 
 def _differs_by_shape(part: TransactionPart) -> bool:
     """Return whether a type of change is selected in one statement and not in another, as in a trigger's table."""
+    # `selected` has the selected kinds of change by shape. It is None if all are selected.
     selected = part.selected or {}
     kinds = set(chain.from_iterable(selected.values()))
     return any((part.table, kind) in shape.changes for shape, own in selected.items() for kind in kinds - own)
@@ -374,6 +391,7 @@ def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     """Cut a piece where earlier runs have stopped, and yield each portion with the scope that is done in it."""
     records = list(piece.part.rows_left_by_scope.items())
     rows = piece.run.rows
+    # A share has the progress of earlier runs that have selected only the statements of one shape.
     for share in piece.part.shares:
         if share.shape is _shape_of(piece):
             records += [*share.rows_left_by_scope.items(), (WHOLE, share.rows_left)]
@@ -385,6 +403,7 @@ def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     for start, end in pairwise([0, *sorted(cuts), rows]):
         done = 0
         for scope, left in records:
+            # An undo works from the last change backwards, so the rows from `left` on are done in this scope.
             if left <= piece.row + start:
                 done |= scope
         yield piece.take(start, end), done
@@ -417,5 +436,6 @@ class _Updates:
         if not positions:
             return self._after
         new = np.arange(len(self._after))
+        # A generated column gets its old value in the rows in which one of its changed inputs does.
         is_old = {at: self.change(positions & self._inputs.get(at, {at})) for at, _ in self._mapped.columns}
         return self._both.blend({at: np.where(old, new + len(new), new) for at, old in is_old.items()})

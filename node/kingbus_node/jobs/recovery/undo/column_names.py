@@ -24,10 +24,16 @@ _CACHED_TABLES: Final = 256
 
 
 class SourceColumns:
-    """The `search.columns.ColumnNames` of a cluster. Call `read_ddl` first. Methods raise ServerError."""
+    """Names the columns of a cluster's row events for a search. Call `read_ddl` first. Methods raise ServerError.
+
+    A migration is an ALTER TABLE whose effect on the columns is known. This implements `search.columns.ColumnNames`.
+    """
 
     def __init__(self, criteria: Criteria, log_in: Callable[[], Queries]) -> None:
-        """`log_in` is called once, and only if the log cannot tell. It may call `read_ddl` again."""
+        """Prepare to name columns. `log_in` connects to the source.
+
+        It is called at most once, and only if the log alone cannot name a column. It may call `read_ddl` again.
+        """
         self._criteria = criteria
         self._server = cache(log_in)
         self._ddl: dict[FilePosition, Statement] = {}
@@ -56,7 +62,8 @@ class SourceColumns:
 
         The source is asked only if the event has no names of its own, or a migration has followed it.
         """
-        # A table map has the names of its columns only with binlog_row_metadata = FULL.
+        # A table map has the names of its columns only with binlog_row_metadata = FULL. They are used as they are
+        # unless a known migration follows, which may have renamed them.
         if table.columns[0].name is not None and not any(self._later(table.name, place)):
             return tuple(column.name or "" for column in table.columns)
         if self.present(table.name, place) is None:
@@ -78,7 +85,9 @@ class SourceColumns:
         history: list[tuple[FilePosition, Migration | None]] = []
         for place in sorted(self._ddl, key=lambda place: place.order):
             statement = self._ddl[place]
-            if altered_tables(statement, [table], str.lower):  # in another letter case, it may be another table
+            # DDL that spells the name in another letter case may mean this table or another one. It is found by the
+            # first call but not by the second, and so counts as an unknown change.
+            if altered_tables(statement, [table], str.lower):
                 alter = altered_tables(statement, [table], str).get(table)
                 history.append((place, None if alter is None else Migration(str(place), alter)))
         return history
@@ -97,12 +106,15 @@ class SourceColumns:
         migrations = [migration for _, migration in history[len(history) - later :] if migration]
         try:
             present = PresentTable(self._server(), table.name)
-        except UncertainError:  # a type that cannot be converted, which matters only after a migration
+        except UncertainError:
+            # The table has a type that cannot be converted. If no migration has followed, the present names still fit
+            # the event, provided that it has as many columns.
             unaltered = None if later else self._present(table.name)
             return unaltered if unaltered and len(unaltered) == len(table.columns) else None
         try:
             sources = Conversion(present, migrations, table).sources
         except UncertainError:
             return None
+        # `sources` has the old position of each present column, or None for one that was added since.
         names = {source: column.name for source, column in zip(sources, present.columns, strict=True)}
         return tuple(names.get(position, "") for position in range(len(table.columns)))

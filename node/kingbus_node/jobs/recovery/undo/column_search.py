@@ -25,8 +25,8 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
     connections = ExitStack()
 
     def log_in() -> Queries:
-        # This runs only when the binlogs alone cannot name a column. An archive search then needs the cluster.
-        if request.from_archive:  # which lacks the newest DDL
+        # The source's columns can only be traced back through all DDL up to now. The archive lacks the newest.
+        if request.from_archive:
             names.read_ddl(ServedBinlogs(context.client).read(criteria.since))
         try:
             address = request.source or read_cluster(context.client).source

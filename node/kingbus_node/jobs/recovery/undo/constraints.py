@@ -81,6 +81,8 @@ class Constraints:
 
     def _add_unique_keys(self, table: UndoTable, *, has_dependent_steps: bool) -> None:
         for index in table.matched.definition.unique_indexes:
+            # Queries cannot use an invisible index or a hash, and there are no fields for an expression or for a
+            # generated column that is not both stored and logged. Such a key is left to the server to enforce.
             if index.is_usable and (fields := _fields(table, index.columns)):
                 self.ends[table.name].append(KeyEnd(len(self.rules), Role.HOLDER, _positions(fields)))
                 self.rules.append(KeyRule(index.name, is_foreign=False))
@@ -108,6 +110,7 @@ class Constraints:
         holders = RowLookup(key.parent, _renamed(fields, key.referenced))
         children = RowLookup(key.child, _renamed(fields, key.columns))
         self.rules.append(KeyRule(f"{key.name} of {key.child}", is_foreign=True))
+        # If both tables are undone, a child may need a parent that another step brings back.
         undoes_both_tables = parent is not None and child is not None
         self._keys.append(_Key(holders, children, self._weights(table, fields), undoes_both_tables))
 
@@ -125,7 +128,10 @@ class Constraints:
         return weights
 
     def enter(self, ledger: Ledger, rule: int, moves: Mapping[Role, Sequence[KeyMove]], *, lock: bool) -> None:
-        """Enter the moves on one key that can matter, and the server's counts of their values."""
+        """Enter the moves on one key that can matter, and the server's counts of their values.
+
+        `lock` is set in the transaction that writes a batch, so that the counts stay true until it commits.
+        """
         key = self._keys[rule]
         holding = moves.get(Role.HOLDER, ())
         referring = moves.get(Role.CHILD, ())
@@ -134,7 +140,10 @@ class Constraints:
         children = self._count_children(key, holding, lock=lock)
         if not key.has_dependent_steps:
             # Only the server's rows can be in the way: a missing parent, a row with a unique value, or a child.
+            # A child whose parent exists is safe.
             referring = [move for move in referring if move[0] not in holders]
+            # A unique key is violated by another holder of the value, and a foreign key by the children of a parent
+            # that the undo removes. Without any such row, none of the holders' moves can fail.
             rows_in_the_way = holders if key.children is None else children
             if not rows_in_the_way:
                 holding = ()
@@ -174,6 +183,7 @@ class Constraints:
 
     def _values(self, key: _Key, keys: Collection[Forms]) -> dict[Forms, str]:
         """Return for each key a text that is the same for all keys that the server takes for equal."""
+        # The key has no text column, so equal values have equal forms.
         if not any(key.weights):
             return {forms: ",".join(forms) for forms in keys}
         columns: list[Callable[[str], str]] = []
@@ -193,7 +203,11 @@ class Constraints:
 
 
 def _fields(table: UndoTable, columns: Sequence[str]) -> list[Field]:
-    """Return the columns with these names in lower case; none if the events lack one of them."""
+    """Return the columns with these names in lower case.
+
+    The list is empty if one of them is virtual, is missing from the row events, or is '', which stands for an
+    expression.
+    """
     named = {field.name.lower(): field for field in table.fields.values()}
     return [named[column] for column in columns] if named.keys() >= set(columns) else []
 

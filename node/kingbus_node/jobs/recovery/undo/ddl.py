@@ -39,6 +39,7 @@ def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -
     `purpose` follows "cannot" in an error. A dry run only shows the statements. Raises OperationError and ServerError.
     """
     if session.observer.dry_run:
+        # A definition can have bytes that are not UTF-8. They are replaced, so that the statement can be printed.
         session.run(SQL_SESSION, *settings, statement.encode(errors="surrogateescape").decode(errors="replace"))
         return
     collation, wait = session.query("SELECT @@collation_connection, @@lock_wait_timeout")[0]

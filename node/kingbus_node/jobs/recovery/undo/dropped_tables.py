@@ -2,6 +2,9 @@
 
 An undo fills a dropped table under a staging name, and then renames it. Only that RENAME counts: the next run drops a
 staging table that an interrupted run has left, and starts over.
+
+A part is the changes of one transaction to one table, and `rows_left` counts those that have yet to be undone. The rows
+that a DROP or a TRUNCATE has removed are a part too. An undo logs its progress in each part as the name of a savepoint.
 """
 
 from __future__ import annotations
@@ -54,6 +57,8 @@ class DroppedTableHistory:
         pending = []
         for lost, state in self._states.items():
             part = lost.original.parts.get(lost.name)  # None if the table had no rows
+            # Only a table that an undo has created again becomes RESTORED. Any other is finished once all its rows are
+            # back. If it had none, it stays pending, because its AUTO_INCREMENT counter may be too low.
             if state is not _State.RESTORED and (part is None or part.rows_left):
                 pending.append(lost)
         return pending
@@ -66,6 +71,7 @@ class DroppedTableHistory:
         """
         if transaction in self._lost_by:
             for lost in self._lost_by[transaction]:
+                # A table never goes back from RESTORED, even if its DROP is read again.
                 if self._states[lost] is _State.INTACT:
                     self._states[lost] = _State.LOST
             return True
@@ -74,6 +80,7 @@ class DroppedTableHistory:
             return False
         # A savepoint is no DDL. But it may show that an earlier undo has written rows to a staging table.
         if record := ProgressRecord.parse(statement.data):
+            # A narrower scope covers only some columns or kinds of change, so the part would not be finished.
             if record.scope == WHOLE and record.digest in self._staged_parts:
                 self._written.add(self._staged_parts[record.digest])
             return False
@@ -96,7 +103,8 @@ class DroppedTableHistory:
         # A later TRUNCATE, or a removal of partitions, is left to the caller.
         if removal is not None and not removal.drops:
             return False
-        # A new table of the same name is judged by its present columns.
+        # Someone has created, altered or dropped a new table with the name of a dropped one. That is harmless while it
+        # has none of the old rows, because its present columns are compared with the old ones later.
         return bool(named_tables) and all(map(self._is_gone, named_tables))
 
     def _written_to(self, lost: LostTable) -> set[TransactionPart]:
@@ -109,6 +117,7 @@ class DroppedTableHistory:
         self.restoring_transactions.add(transaction)
         for part in self._written_to(lost):
             part.rows_left = 0
+        # There is no such part if the table was empty when it was dropped.
         if (dropped_rows := lost.original.parts.get(lost.name)) is not None:
             dropped_rows.rows_left = 0
 
@@ -118,6 +127,7 @@ class DroppedTableHistory:
         if lost is None or self._states[lost] is not _State.LOST:
             return False
         part = lost.original.parts.get(table)
+        # The table was empty, or no run has undone any of its rows, not even for only some columns or kinds of change.
         return part is None or (part.rows_left == part.rows and not part.rows_left_by_scope)
 
     def _is_among(self, table: TableName, names: Sequence[TableName]) -> bool:

@@ -34,7 +34,10 @@ class Images:
 
 
 class Group:
-    """Changes of one kind to one table. An undo expects the rows `after`, and is to bring back those `before`."""
+    """Changes of one kind to one table. An undo expects the rows `after`, and is to bring back those `before`.
+
+    Inserts have no rows `before`, and deletes have none `after`. `steps` has the number of each change in the undo.
+    """
 
     def __init__(self, table: UndoTable, steps: Sequence[int], run: RowRun) -> None:
         self.table = table
@@ -49,7 +52,10 @@ class Group:
 
     @cached_property
     def changed(self) -> frozenset[int]:
-        """The columns that an update has changed in any row; for the other kinds, all. None is generated."""
+        """The columns that an update has changed in any row; for inserts and deletes, all columns.
+
+        Generated columns are never included.
+        """
         if self.before is None or self.after is None:
             return frozenset(self.table.plain)
         before = self.before.columns
@@ -58,6 +64,7 @@ class Group:
 
     def changes(self) -> Iterable[frozenset[int]]:
         """Return `changed` for each row."""
+        # All rows have the same result: every column for inserts and deletes, or none if the updates changed no value.
         if self.before is None or self.after is None or not self.changed:
             return repeat(self.changed)
         positions = list(self.changed)

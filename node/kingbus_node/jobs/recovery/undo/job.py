@@ -57,6 +57,7 @@ def _parse(transactions: Sequence[str], flavor: Flavor) -> NamedTransactions:
     places = [place for item in items if (place := FilePosition.match(item))]
     gtids = ",".join(item for item in items if not FilePosition.match(item))
     try:
+        # There are no GTIDs if the user has given only positions. Only `WantedSet` accepts an empty text.
         wanted = WantedRanges(gtids) if gtids and flavor is Flavor.MARIADB else WantedSet(gtids)
     except BinlogError as error:
         advice = Message(f"Give {flavor.value} GTIDs or FILE:POSITION, as ", suggest("binlogs search"), " shows them")

@@ -50,7 +50,9 @@ def may_have_new_keys(
         if isinstance(found, Gap):  # which may hide such an update
             return True
         if isinstance(found, Match) and found.name not in ignored:
-            # A change without a statement is from row events. One in statement format is judged by its text too.
+            # A change has a `statement` if it was logged in statement format, and `columns` if it has row events too.
+            # Row events match only if they may have changed one of the columns. But any UPDATE statement on the table
+            # matches, so that counts only if `watch` has found an assignment in its text.
             has_rows = any(change.statement is None or change.columns for change in found.changes)
             if has_rows or found.name in assigning:
                 return True
@@ -64,6 +66,7 @@ def _with_parents(source: DbaSession, table: TableName, names: Sequence[str]) ->
         for key in read_foreign_keys(source, [child], may_list=source.grants.has("PROCESS")):
             if key.child == child and key.on_update and name in key.columns:
                 parent = key.parent, key.referenced[key.columns.index(name)]
+                # Foreign keys can form a cycle.
                 if parent not in columns:
                     columns.append(parent)
     return columns

@@ -92,6 +92,7 @@ class LaterLog:
     def catch_up(self, session: DbaSession) -> None:
         """Read the log up to its present end, from where the last call has stopped. Raises OperationError."""
         first = self._originals[0]
+        # On the first call, the scanner has read no transaction yet.
         for run in self._binlogs.read_from(self._scanner.last or first.start, first.committed):
             for found in self._scanner.scan_or_pass(run):
                 if isinstance(found, Gap):
@@ -105,8 +106,10 @@ class LaterLog:
                     session.observer.progress("Read the binlogs since then", self._scanner.scanned, 0)
 
     def take_migrations(self) -> dict[TransactionPart, list[Migration]]:
-        """Return the migrations after each part that is left, if they have changed columns. The caller must convert
-        those rows: `check` refuses only the migrations that are read later.
+        """Return all the migrations after each unfinished part, if at least one of them has changed columns.
+
+        A migration is an ALTER TABLE that keeps the rows. The caller must convert the rows of those parts: `check`
+        refuses only the migrations that are read after this call.
         """
         found = {}
         for part in self._parts.values():
@@ -143,6 +146,7 @@ class LaterLog:
         refuse = part.original.transaction.cannot_undo
         if part.rows_left and part.table in self._replacements:
             place, name = self._replacements[part.table]
+            # DDL between the mistake's transactions does no harm to those that follow it.
             if place.reaches(part.original.start):
                 reason = f"changed {part.table}, which {name} has since altered, emptied, renamed or dropped"
                 raise refuse(Obstacle.TABLE_CHANGED, reason)
@@ -154,6 +158,8 @@ class LaterLog:
 
     def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
         """Take account of a statement in the transaction `name`, which starts at `place`."""
+        # This is the mistake's own DROP or TRUNCATE, or harmless DDL on a dropped table. If it is the RENAME with which
+        # an earlier run has brought tables back, it counts as an undo.
         if self.dropped_tables.explains(statement, name):
             if name in self.dropped_tables.restoring_transactions:
                 self.undone_by = name
@@ -166,12 +172,14 @@ class LaterLog:
 
     def _take_record(self, record: ProgressRecord, name: str) -> None:
         """Follow a savepoint of the undo `name`, which may have undone the mistake, or an earlier undo of it."""
+        # A share is a part's changes by one kind of statement, for a run whose options select only some of those.
         if part := self._parts.get(record.digest) or self._shares.get(record.digest):
             part.take_record(record)
             self.undone_by = name
             digest = part_digest(name, part.table)
             self._earlier_undos[digest] = _EarlierUndo(digest, part.table, removes_mistake=True)
         elif undone := self._earlier_undos.get(record.digest):
+            # This transaction has undone an earlier undo, or the undo of one. Each such step reverses the effect.
             digest = part_digest(name, undone.table)
             self._earlier_undos[digest] = undone._replace(removes_mistake=not undone.removes_mistake)
             if undone.removes_mistake:
@@ -187,6 +195,7 @@ class LaterLog:
 
     def _take_ddl(self, statement: Statement, name: str, place: FilePosition) -> None:
         """Note whether a statement may have dropped a foreign key, and what it has done to the mistake's tables."""
+        # DROP CONSTRAINT counts too, because it does not say which kind of constraint it drops.
         if _DROPS_KEY.search(statement.data):
             altered = (table for table, kinds in changed_tables(statement) if kinds == (ChangeKind.DDL,))
             self.dropped_keys |= dict.fromkeys(altered, name)

@@ -119,17 +119,21 @@ class Ledger:
 
     def add_conflict(self, conflict: Conflict) -> None:
         """Skip a chain, unless it is skipped already. `settle` draws the consequences."""
+        # The moves of a newly skipped chain do not happen, so each value that it has moved must be judged again.
         if self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?, ?)", conflict).rowcount:
             self._db.execute(
                 "INSERT OR IGNORE INTO doubts SELECT rule, value FROM moves WHERE chain = ?", (conflict.chain,)
             )
 
     def add_row_conflict(self, conflict: Conflict) -> None:
-        """Like `add_conflict`, but faster, for use before `judge`."""
+        """Skip a chain, unless it is skipped already. Use this only before `judge`, which draws the consequences."""
         self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?, ?)", conflict)
 
     def suspect(self, chain: int, conflict: Conflict | None) -> None:
-        """Set or withdraw a conflict that an older step of its chain may still resolve. `judge` makes it final."""
+        """Set a conflict that an older step of its chain may still resolve, or withdraw it with None.
+
+        `judge` makes the remaining ones final.
+        """
         if conflict is None:
             self._db.execute("DELETE FROM suspects WHERE chain = ?", (chain,))
         else:
@@ -172,6 +176,7 @@ class Ledger:
         self._db.executemany("REPLACE INTO tracks VALUES (?, ?)", tracks)
 
     def stored_track(self, name: str) -> bytes | None:
+        """Return the state of a key from `store_tracks`, or None if that has not stored one."""
         found = self._db.execute("SELECT track FROM tracks WHERE name = ?", (name,)).fetchone()
         return None if found is None else bytes(found[0])
 
@@ -180,7 +185,7 @@ class Ledger:
         return int(self._db.execute("SELECT COUNT(*) FROM conflicts").fetchone()[0])
 
     def clashes(self) -> list[tuple[list[str], int]]:
-        """Return the columns of each clash with its number of rows, the most frequent first."""
+        """Return each set of columns that were changed again together, with its number of rows, most frequent first."""
         rows = self._db.execute("SELECT clash, COUNT(*) FROM conflicts WHERE clash <> '' GROUP BY 1 ORDER BY 2 DESC, 1")
         return [(json.loads(clash), count) for clash, count in rows]
 
@@ -196,8 +201,10 @@ class Ledger:
         return len(steps) - skipped - self.count_needless(steps).total()
 
     def judge(self, plan: Ledger | None = None, pending: int = 0) -> Iterator[None]:
-        """Find the conflicts, once all steps are entered. Yield often. If these steps are one batch of a `plan`, its
-        steps below `pending` follow, and may bring a parent or remove a child.
+        """Find the conflicts, once all steps are entered. The caller must run the result to its end.
+
+        Without `plan`, this ledger has all steps. With it, this ledger has only the batch that is about to be written.
+        The plan's steps below `pending` then follow in later batches, and may bring a parent or remove a child.
         """
         self._db.execute("INSERT OR IGNORE INTO conflicts SELECT * FROM suspects")
         self._db.execute("CREATE INDEX by_value ON moves (rule, value)")
@@ -253,7 +260,7 @@ def _duplicates(moves: Sequence[_Move], holders: int) -> list[tuple[_Move, Confl
             continue
         holders += move.delta
         if holders > 1 and move.delta > 0:
-            return [(move, ConflictKind.KEY_EXISTS)]  # skipping it puts the value in doubt again
+            return [(move, ConflictKind.KEY_EXISTS)]  # after it is skipped, `settle` judges the others again
     return []
 
 
@@ -273,7 +280,8 @@ def _broken_references(
     # The undo would remove the last parent row, to which other rows still refer.
     if parents <= 0 and leaving and children > 0:
         return [(move, ConflictKind.HAS_CHILDREN) for move in leaving]
-    # If the parent cannot come back because its key is taken, the row with that key is not the children's parent.
+    # Children must not come back if no row will have their parent's key. Nor must they if their own parent is skipped,
+    # as when its key is taken: the row that has that key now is not their parent.
     is_parent_skipped = any(move.delta > 0 and move.is_skipped for move in parent_moves)
     if parents <= 0 or is_parent_skipped:
         return [(move, ConflictKind.PARENT_GONE) for move in _staying_children(moves, planned, later)]
@@ -281,7 +289,10 @@ def _broken_references(
 
 
 def _staying_children(moves: Sequence[_Move], planned: Sequence[_Move], later: Sequence[_Move]) -> list[_Move]:
-    """Return the moves that make a row refer to a value, unless a `later` move of the plan ends that again."""
+    """Return the moves that make a row refer to a value, unless a `later` move of the plan ends that again.
+
+    Such a row lacks its parent only between two batches, and not in the end.
+    """
     leaving_chains = {move.chain for move in _net(later, Role.CHILD) if move.delta < 0}
     passing_steps = {move.step for move in planned if move.chain in leaving_chains}
     arriving = (move for move in _net(moves, Role.CHILD) if move.delta > 0 and not move.is_skipped)

@@ -2,6 +2,9 @@
 
 Nodes purge whole files, oldest first, and the archive has the same names and positions. So the two parts join at the
 start of the nodes' oldest file.
+
+A `Run` is consecutive events of one file, and a `Gap` a place at which events are missing or cannot be read. The
+archive stores the entries of the cluster's log, each of which can have several transactions.
 """
 
 from __future__ import annotations
@@ -49,9 +52,11 @@ class ClusterLog(ServedBinlogs):
     def archive(self) -> ArchiveCatalog:
         """The archive that this cluster writes."""
         own = self._cluster.state.metadata.archive
+        # No archive is set up, or the nodes have not begun to write one.
         if not own or not own.parts:
             raise OperationError("the cluster has no archive: see docs/tasks/set-up-the-archive.md", Reason.BACKUP)
         name = own.parts[-1].name
+        # The user has named another archive with --archive.
         if self._context.archive_name not in (None, name):
             raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
         # The nodes have found another history's binlogs at this URL, and store nothing there any more.
@@ -68,14 +73,19 @@ class ClusterLog(ServedBinlogs):
         wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
         executed = str(cluster.executed)
         purged = str(cluster.state.purged or "")
-        # The archive can have it only if it was executed, and is no longer among the nodes' transactions.
+        # Leave the archive alone if the GTID is not among the purged ones, so that the nodes would have found it, or if
+        # the cluster has never had it at all.
         if not wanted.are_outside(executed, purged) or wanted.are_outside(executed, ""):
             return None
         first = next(self._read_archive(RestoreTarget(gtid=gtid, before=True)), None)
+        # The archive may have a gap at that place, or end there.
         return FilePosition(first.file, first.position) if isinstance(first, Run) else None
 
     def can_start(self, place: FilePosition) -> bool:
-        """Return whether `read_file` may be tried with a position that the user has typed."""
+        """Return whether `read_file` may be tried with a position that the user has typed.
+
+        The nodes refuse a position at which no download can start. One in a purged file is judged only when it is read.
+        """
         return self._is_purged(place) or self._cluster.binlogs.read_created(place) is not None
 
     def read_file(self, start: FilePosition) -> Generator[bytes | EventBlock]:
@@ -91,7 +101,10 @@ class ClusterLog(ServedBinlogs):
         yield from self._file.read(start.offset)
 
     def read(self, since: int | None) -> Iterator[Run | Gap]:
-        """Yield the binlogs from `since` (Unix microseconds) on. Begin in the archive if the nodes lack that time."""
+        """Yield the binlogs from `since` (Unix microseconds) on. Begin in the archive if the nodes lack that time.
+
+        Without `since`, begin with the oldest binlog.
+        """
         if not self._has_archived_files or self._serves_all(since):
             yield from super().read(since)
             return
@@ -109,6 +122,7 @@ class ClusterLog(ServedBinlogs):
 
     @property
     def _has_archived_files(self) -> bool:
+        """Whether the nodes have purged some files, and there is an archive that may have them."""
         state = self._cluster.state
         # Files are numbered from 1, so a higher number means that some were purged.
         return state.oldest_file > 1 and bool(state.metadata.archive)
@@ -155,7 +169,9 @@ class ClusterLog(ServedBinlogs):
             problem = Message(f"the nodes do not have {needed}, and ", error)
             raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG) from error
         assert stop is not None
-        if target.position is not None and target.position.offset == FIRST_POSITION:  # a restore keeps the header
+        # The caller wants the start of a file. A restore to that position stops only after the file's header. That is
+        # in the entry before the stop, unless the stop is within an entry.
+        if target.position is not None and target.position.offset == FIRST_POSITION:
             header_entry = stop.entry_index - 1 if stop.rest is None else stop.entry_index
             return ArchivedBinlogs(catalog).read_entries(header_entry)
         runs = ArchivedBinlogs(catalog).read_entries(stop.entry_index)
@@ -179,6 +195,7 @@ class ClusterLog(ServedBinlogs):
                 break
             yield part
         else:  # the archive has ended before it reached the nodes' files
+            # Nothing is missing if the nodes' first log entry directly follows the archive's last one.
             if end + 1 < self._cluster.read_state().first_index:
                 yield Gap(f"the archive ends before {name}, which is the oldest file on the nodes")
         yield from super().read_from(oldest, since)
@@ -192,6 +209,7 @@ class _ArchivedFile:
         self._name = name
         self._offset = 0  # the events before it have been read
         _, _, first = next(self._split(head), (0, 0, None))
+        # There is no event at all, or the first one that the archive has of this file is not its header.
         if not isinstance(first, bytes) or first[4] != EventType.FORMAT_DESCRIPTION:
             raise CannotUndoError(f"the archive lacks the start of {name}", Obstacle.NOT_IN_BINLOG)
         self._format = first
@@ -208,11 +226,14 @@ class _ArchivedFile:
             yield EventBlock(self._format, [0, len(self._format)])
         self._offset = offset
         for start, end, event in self._events:
-            if start < self._offset:  # also the first events of a transaction that was interrupted, and sent again
+            # Skip the events before the wanted position. The archive may also repeat events that were already yielded,
+            # if a transaction was interrupted and the source has sent it again.
+            if start < self._offset:
                 continue
             self._offset = end
             try:
                 if isinstance(event, LargeEvent):
+                    # The event is too large for memory, so it is passed on in chunks.
                     yield from event.reader.rest()
                 else:
                     yield EventBlock(event, [0, len(event)])
@@ -225,6 +246,7 @@ class _ArchivedFile:
             if isinstance(run, Gap):
                 problem = f"the archive has a gap in {self._name}"
                 raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG, cause=run.reason)
+            # The next file begins.
             if run.file != self._name:
                 return
             end = run.position
@@ -241,7 +263,7 @@ def _begin_at(offset: int, runs: Iterator[Run | Gap]) -> Iterator[Run | Gap]:
     first = next(runs, None)
     if isinstance(first, Run):
         yield Run(first.file, offset, _skip(offset - first.position, first.chunks))
-    elif first is not None:
+    elif first is not None:  # a gap, which is passed on
         yield first
     yield from runs
 

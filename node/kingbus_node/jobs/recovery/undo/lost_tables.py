@@ -66,6 +66,7 @@ class LostTable:
         parent_names = [at + 1 for at, word in enumerate(words) if word == "references"]
         for at in reversed([own_name, *parent_names]):  # from the end, so that the other offsets stay valid
             first = words[at]
+            # SHOW CREATE TABLE names the database only for a parent in another one.
             if words[at + 1] == ".":
                 last = words[at + 2]
                 table = TableName(unquote(first), unquote(last))

@@ -110,7 +110,7 @@ class Matches:
         for word in words:
             if word in _RANGE_OPTIONS:
                 next(words, None)  # its value
-            elif word.partition("=")[0] not in _RANGE_OPTIONS:
+            elif word.partition("=")[0] not in _RANGE_OPTIONS:  # also leave out the form --time=VALUE
                 kept.append(word)
         since = self._criteria.since or 0
         until = max(since, *(time for _, time in self._found.values())) + 1
@@ -143,6 +143,7 @@ class Matches:
                 )
             if isinstance(found, Match):
                 self._add(found, has_ended=has_ended)
+                # An earlier run has recorded this as its last match, so any further ones are new.
                 if self._last and _digest(found.name) == self._last:
                     has_ended = True
             else:  # a note, which may say that a prepared XA transaction was rolled back
@@ -157,6 +158,7 @@ class Matches:
     def _add(self, match: Match, *, has_ended: bool) -> None:
         """Keep a match, unless it belongs to an undo, is DDL that should stay, or follows an earlier run's range."""
         is_only_ddl = all(change.kind is ChangeKind.DDL for change in match.changes)
+        # This is the statement's text, or None for a transaction that has changed rows.
         ddl = match.changes[0].statement if is_only_ddl else None
         # DDL has no savepoint. That of an undo is known by its comment, or by the name of a staging table.
         if match.name == self._undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
@@ -175,7 +177,11 @@ class Matches:
             self._found[match.name] = FilePosition(match.file, match.position), match.commit.time
 
     def _takes_ddl(self, text: str) -> bool:
-        """Return whether DDL counts as part of the mistake. A migration in the range does so only on request."""
+        """Return whether DDL in the range counts as part of the mistake.
+
+        DDL that removes data always does: TRUNCATE, DROP and CREATE OR REPLACE, unless only an index or a trigger goes.
+        Other DDL, such as a migration, does only with --type ddl. A plain CREATE and temporary tables never do.
+        """
         verb, kind, replaces, is_temporary = statement_kind(text, 0)
         removes = verb == "TRUNCATE" or ((verb == "DROP" or replaces) and kind not in ("INDEX", "TRIGGER"))
         return not is_temporary and (removes or (self._search.names_ddl and verb != "CREATE"))
@@ -189,6 +195,8 @@ class Matches:
         # Without GTIDs (`by_position`), nothing shows whether the source had transactions before the oldest binlog.
         may_lack_history = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
         since = self._criteria.since or 0
+        # `starts_at_oldest` says that the search has begun with the oldest file. `first` is None if it has found no
+        # transaction at all.
         if may_lack_history and self._binlogs.starts_at_oldest and first is not None and since < first:
             raise CannotUndoError(
                 "the range starts before the oldest binlog",

@@ -3,6 +3,8 @@
 A step is one change of one row, and a chain is all the steps of one row. `UndoPlan.check` goes through all steps
 without locks, and enters the conflicts in a ledger. `UndoPlan.carry_out` then undoes a batch of steps in each
 transaction, newest first. Applications keep writing, so each transaction locks its rows and checks them once more.
+
+A step is skipped if its row has a conflict. It is needless if the row was repaired or deleted after the mistake.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ _COMMIT: Final = "COMMIT AND NO CHAIN NO RELEASE"
 
 
 class _Prepared(NamedTuple):
-    """A batch, and the groups of all its pieces."""
+    """A batch, and all its changes grouped by table and kind."""
 
     batch: Batch
     groups: Sequence[Group]
@@ -89,8 +91,10 @@ class UndoPlan:
         self._batch_rows = batch_rows
         self._repeated = RepeatedKeys(())  # until `check` has found them
         self._unrecorded: dict[TransactionPart, int] = {}  # what is left of each part, if no savepoint has said so yet
-        # Tracing predicts each whole row, so that it can be compared after the write, but is ten times slower. Where
-        # nothing depends on the values, tracing one batch shows that the server writes rows exactly.
+        # Tracing predicts each whole row, so that it can be compared after the write, but is ten times slower. Every
+        # batch needs it if the result can depend on the values: with SQL statements, with MariaDB's slave_skip_errors,
+        # which hides a row that has failed, and with a column that is generated from a TIMESTAMP. Otherwise the first
+        # batch is enough to show that the server writes rows exactly.
         self._must_trace = (
             not self.writer.uses_events
             or read_row_event_settings(session).skips_errors
@@ -109,7 +113,7 @@ class UndoPlan:
         """Do the work on a batch that needs neither the session nor the ledger. Any thread may call this."""
         groups = group_pieces(batch.pieces, self.tables)
         for group in groups:
-            # A delete has left no row to compare.
+            # Compute the texts by which rows are compared ahead of their use. A delete has left no row to compare.
             if group.after is not None:
                 compared = group.changed.union(group.table.key)
                 group.after.forms(islice(compared, _FORMS_AHEAD // len(batch.steps)))  # the group caches the result
@@ -118,7 +122,8 @@ class UndoPlan:
     def check(self) -> None:
         """Find the conflicts of all steps, without locking a row. Also raises CannotUndoError."""
         counts = self._mistake.counts()
-        names = {name for name, kind in counts if kind is not ChangeKind.DELETE}  # in which keys may repeat
+        # Steps with the same key can depend on each other only in a table that has inserts or updates.
+        names = {name for name, kind in counts if kind is not ChangeKind.DELETE}
         # The check must know which keys several steps have. A single statement rarely has a key twice, so for that
         # case one pass both checks the rows on that assumption, and tests the assumption.
         is_simple = self._has_one_change_per_table(len(counts))
@@ -200,6 +205,7 @@ class UndoPlan:
         """
         batches = Overlapped(map(self._prepare, self.batches()))
         for prepared in batches:
+            # There are no rows, and no transaction, if every step of the batch is skipped or needless.
             if rows := self._undo(prepared, batches, accept_conflicts):
                 yield rows
             self.pending = prepared.batch.steps.start
@@ -256,6 +262,7 @@ class UndoPlan:
             row_check = self._recheck(ledger, lock=True)
             assignments = row_check.add(groups, trace_all=self._must_trace or not self._has_traced)
             self._wait_for(ledger.judge(self.ledger, batch.steps.start))
+            # Applications have changed some of the rows, or their keys, since the first check.
             if conflicts := set(ledger.skipped(batch.steps).values()):
                 return conflicts
             packets = self.writer.packets(pieces, groups, assignments)
@@ -264,12 +271,14 @@ class UndoPlan:
             try:
                 has_written = self.writer.write(chain(first, packets))
             except QueryError as error:
+                # Only a duplicate key, a missing partition or a CHECK constraint is the fault of a single row.
                 if error.code not in _REJECTIONS:
                     raise
                 # The error does not name the row. Find it in a new transaction, which is rolled back too.
                 self._session.run(_ROLLBACK, "START TRANSACTION", _GUARD, timeout=_END_TIMEOUT)
                 if rejected := list(self._rejected(pieces, assignments)):
                     return rejected
+                # The search has not found the row, so there is none to skip, and the batch fails.
                 raise
             if table := row_check.unexpected_table():
                 raise CannotUndoError(
@@ -283,7 +292,9 @@ class UndoPlan:
     def _commit(self, batch: Batch, *, has_written: bool) -> None:
         """Record the progress in the names of savepoints, which the server logs with the rows, and commit."""
         older_steps = range(batch.steps.start)
-        if older_steps and not self.ledger.count_to_undo(older_steps):  # no transaction will follow to record them
+        # If all the remaining steps are skipped or needless, no transaction will follow. So this one records every part
+        # as finished.
+        if older_steps and not self.ledger.count_to_undo(older_steps):
             self._unrecorded = {part: 0 for part in self._mistake.parts if part.rows_left}
         names = self._mistake.savepoint_names(self._unrecorded)
         self._session.run(_CHECK_GUARD)
@@ -291,7 +302,9 @@ class UndoPlan:
             self._session.run(*statements)
         self._session.run_locked(_COMMIT, _END_TIMEOUT)
         self._has_traced = True
-        if has_written:  # or the server has logged nothing
+        # If the batch had only updates that changed no value, the server has logged nothing, not even the savepoints.
+        # The next batch then records this progress too.
+        if has_written:
             self._unrecorded = {}
 
     def _rejected(self, pieces: Sequence[Piece], assignments: Mapping[int, Assignment]) -> Iterator[Conflict]:
@@ -301,6 +314,7 @@ class UndoPlan:
             for row in reversed(range(piece.run.rows)):
                 single = piece.take(row, row + 1)
                 row_chain = self.ledger.chain_of(single.step)
+                # The server has rejected a newer step of this row, so the whole row is skipped already.
                 if row_chain in failed_chains:
                     continue
                 try:

@@ -1,4 +1,9 @@
-"""Read the tables and keys of a mistake from the source, and build its plan."""
+"""Read the tables and keys of a mistake from the source, and build its plan.
+
+The mistake is the transactions to undo, and a part is the changes of one of them to one table. A part has no
+`rows_left` if an earlier run has finished it, or if the user's options leave it out. A spare server is one on which a
+backup is restored, to get the rows that the binlog lacks.
+"""
 
 from __future__ import annotations
 
@@ -71,6 +76,7 @@ class Planner:
         session = self._session
         maps = _table_maps(mistake)
         keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
+        # The children of a dropped table still refer to its old name, but its rows go to its staging table.
         keys = [replace(key, parent=self._staged.get(key.parent, key.parent)) for key in keys]
         # Without an inverter, the undo uses SQL. That is so if the account may not run BINLOG statements.
         inverter = prepare_session(session, mistake)
@@ -104,7 +110,8 @@ class Planner:
         """Read a table's definition, and check that it fits the table `maps` of the mistake's row events."""
         searched = [column for key in keys if self._is_same(key.parent, name) for column in key.referenced]
         searched += [column for key in keys if self._is_same(key.child, name) for column in key.columns]
-        # SQL, also a backup's, stores a JSON document without the free space that updates in place have left in it.
+        # SQL stores a JSON document without the free space that updates in place have left in it. So sizes can be
+        # compared only if the undo writes row events, and no rows come from a backup on a spare server.
         keeps_json_sizes = writes_events and self._request.spare is None
         matched = MatchedTable.read(
             self._session, maps, searched, compares_json_sizes=keeps_json_sizes, computes_columns=self._needs_sql
@@ -112,11 +119,17 @@ class Planner:
         return UndoTable(self._session, matched)
 
     def _keeps_keys(self, mistake: Mistake, chosen: Mistake, table: UndoTable) -> bool:
-        """Return whether a row that its key no longer finds must have been deleted by later work."""
+        """Return whether a row that its key no longer finds must have been deleted after the mistake.
+
+        Otherwise it may exist under another key, and still have the wrong values. `chosen` is the very object `mistake`
+        unless the options or an earlier run have left some changes out.
+        """
         if table.lookup.is_scan:  # the table has no key, so any update hides a row
             return False
-        if chosen.left_out[table.name, ChangeKind.DELETE]:  # the mistake itself may have deleted it
+        # The options leave out some of the mistake's own deletes, and one of those may have removed the row.
+        if chosen.left_out[table.name, ChangeKind.DELETE]:
             return False
+        # A spare server has found deletes and inserts, which may really be updates of the key.
         if any(part.may_split_updates for part in mistake.parts if part.table == table.name):
             return False
         # The mistake's own updates of keys do no harm if they are all undone, which a choice may prevent.
@@ -142,7 +155,7 @@ class Planner:
     ) -> None:
         """Refuse changes of which the binlog has only a part: it lacks cascades, and some generated columns."""
         cascades = {name: self._cascades_from(table, keys) for name, table in tables.items()}
-        # Neither check can fail, so the rows need not be read.
+        # Without cascading keys and without columns that depend on the time zone, the rows need not be read.
         if not any(cascades.values()) and not any(table.matched.depends_on_time_zone for table in tables.values()):
             return
         for batch in mistake.batches(self._request.batch_rows):
@@ -176,6 +189,7 @@ def _table_maps(mistake: Mistake) -> dict[TableName, dict[MappedTable, Transacti
 
 def _check_generated_columns(piece: Piece, table: UndoTable) -> None:
     """Refuse updates and deletes whose old rows lack a stored column that cannot be computed again with certainty."""
+    # Only updates and deletes have rows `before`. MariaDB may leave generated columns `absent` from them.
     if piece.run.before and piece.run.table.absent and table.matched.depends_on_time_zone:
         raise piece.part.original.transaction.cannot_undo(
             Obstacle.GENERATED_COLUMN,
@@ -187,7 +201,8 @@ def _check_generated_columns(piece: Piece, table: UndoTable) -> None:
 def _check_cascades(piece: Piece, cascades: Sequence[Cascade]) -> None:
     """Refuse changes that a foreign key may have passed on to rows that neither the binlog nor a spare has given."""
     original = piece.part.original
-    # An event hides no cascades if foreign_key_checks was off, or if the server logs cascaded changes.
+    # An event hides no cascades if foreign_key_checks was off, or if the server logs cascaded changes. If a spare
+    # server has completed the transaction, the cascaded rows are among its changes already.
     if not piece.run.hides_cascades or original.is_completed_by_spare:
         return
     name = piece.part.table

@@ -45,7 +45,7 @@ class Numbering(IntEnum):
 
     BINLOG = 0
     SPARE = 1
-    UNKNOWN = 2  # this release never writes it
+    UNKNOWN = 2  # stands for any higher value in a savepoint; this release never writes it
 
 
 class ProgressRecord(NamedTuple):
@@ -63,6 +63,7 @@ class ProgressRecord(NamedTuple):
         if found is None:
             return None
         digest, decimal_number, hex_number, word, bits = found.groups()
+        # Only the name of a record for the whole part has LEFT in decimal.
         if decimal_number:
             number = int(decimal_number)
             scope = WHOLE

@@ -60,7 +60,10 @@ class Unrestored:
                 self._skipped.update(values)
 
     def harmless(self, columns: Iterable[str]) -> list[str]:
-        """Return those columns that only record a save, in tables where the mistake has also changed data."""
+        """Return those columns that only record a save, in tables where the mistake has also changed data.
+
+        If the mistake has changed nothing else in a table, such a column is the damage itself.
+        """
         damaged = {self._tables[name] for name in self._data}
         return sorted(name for name in columns if name not in self._data and self._tables.get(name) in damaged)
 
@@ -89,6 +92,7 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
         return True
     name = field.name.lower().replace("_", "")
     is_number = field.column.type in INTEGERS
+    # An integer may hold a Unix time.
     is_time = is_number or table.matched.definition.columns[position].type in ("datetime", "timestamp")
     is_counter = is_number and bool(_SAVE_COUNTER.fullmatch(name))
     if not is_counter and not (is_time and _SAVE_TIME.fullmatch(name)):
@@ -99,6 +103,7 @@ def _is_bookkeeping(group: Group, position: int) -> bool:
         if NULL in (old, new):
             return old == NULL
         if is_counter:
+            # A save adds 1. A row in which the update has left the counter alone is no evidence against that.
             return int(new) - int(old) in (0, 1)
         return (len(new), new) >= (len(old), old)  # this orders both dates and numbers, which are text here
 

@@ -16,7 +16,10 @@ _AT_ONCE: Final = 2_000_000  # hashes
 
 
 class RepeatedKeys:
-    """The hashes of those keys. Two keys with one hash only cost time."""
+    """The hashes of the row keys that occur in more than one change. It is false if there are none.
+
+    Such changes have to be checked one by one. So if two different keys have the same hash, that only costs time.
+    """
 
     def __init__(self, groups: Iterable[Group]) -> None:
         """Write the hashes of all keys to a file, and then find those that occur twice."""
@@ -50,7 +53,10 @@ class RepeatedKeys:
 
 
 def _hashes(group: Group) -> Iterator[Ints]:
-    """Yield the hashes of the keys after the changes, and then of those before them unless they are all the same."""
+    """Yield the hashes of the rows' keys: one array for the keys after the changes, and one for those before them.
+
+    Inserts and deletes have only one of the two. So do updates, if none of them has changed its key.
+    """
     table = group.table
     before = group.before
     after = group.after

@@ -35,6 +35,8 @@ def report_conflicts(
 
     Raises ConflictsError unless they are to be skipped, and can be. `staged` has the names under which dropped tables
     are being filled.
+
+    This is called after the first check, and again whenever a batch meets new conflicts.
     """
     result.conflicts = plan.ledger.count()
     if not result.conflicts:
@@ -48,11 +50,13 @@ def report_conflicts(
         result.saved_to = Path(context.keep_file(file.path))
 
     shown_before = result.conflict_rows
+    # A row may have several skipped changes. List only the one that has the conflict.
     causes = (change for change in _skipped_changes(session, plan, staged) if change.is_cause)
     result.conflict_rows = list(islice(causes, _LISTED))
     session.observer.note(f"{_count_rows(result)} with later work{', and will be skipped' if will_skip else ''}:")
     _show_rows(session, result, shown_before)
     result.conflict_columns = count_by_column(plan.ledger)
+    # There are no counts if all conflicts are about keys or missing rows.
     if counts := ", ".join(f"{name} in {count:,}" for name, count in result.conflict_columns.items()):
         session.observer.note(f"Changed again, by column: {counts}")
     for line in _describe_reused_keys(session, plan, result.conflict_rows):
@@ -92,6 +96,7 @@ def _conflicts_error(result: UndoResult, unpaired: TableName | None) -> Conflict
     # Rows have been undone if the conflict arose after the first check, and was found in a later batch.
     done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
     problem = f"{_count_rows(result)} with later work, so {done}"
+    # The list was too long to show, or an earlier run has saved the rows that it skipped.
     if result.saved_to:
         problem += f". The whole list is in {result.saved_to}"
     if unpaired is None:

@@ -10,6 +10,10 @@ and also predicts the rows exactly, so that they can be compared after the undo.
 A column that was written again after the mistake is left alone by all older steps of its row. It is a conflict unless
 it has the value from before the oldest of them. Only the `FirstCheck` of the whole plan sees all those steps, so the
 `Recheck` of a single batch follows its decisions.
+
+An insert has no row `before`, and a delete has none `after`. A formula is a generated column or a CHECK constraint.
+With --column or --keep-column, a table's `kept` columns are those that the user has not chosen. Its `mixed` columns are
+the kept ones that an update has changed together with a chosen input of the same formula.
 """
 
 from __future__ import annotations
@@ -63,11 +67,14 @@ class _Traced(NamedTuple):
 
 
 class _Rewritten(NamedTuple):
-    """The columns of a row that the mistake has updated, and that were written again since."""
+    """The columns of a row that the mistake has updated, and that were written again since.
 
-    step: int = 0  # the newest that has met one
+    :ivar step: the newest step that has changed one of those columns
+    """
+
+    step: int = 0
     columns: frozenset[int] = frozenset()
-    wrong: frozenset[int] = frozenset()  # those that lack the value from before the steps so far
+    wrong: frozenset[int] = frozenset()  # those that lack the value from before the oldest step so far
 
 
 _UNTOUCHED: Final = _Rewritten()
@@ -140,16 +147,19 @@ class RowCheck(ABC):
     def _check_together(self, group: Group) -> Bools:
         """Enter the changes that need no tracing, and return for each change whether it does."""
         table = group.table
+        # Changes that share a key with another change depend on their order, and are always traced.
         is_traced = self._repeated.among(group)
         if group.is_update and any(formula.inputs & table.mixed for formula in table.formulas_of(group.changed)):
             return np.ones_like(is_traced)  # neither image has the value that a generated column will get
         ends = self._affected_keys(group)
+        # An insert or an update is traced too if its row has changed since, or is missing.
         if group.after is not None and not is_traced.all():
             is_traced |= ~self._find_unchanged(group, ends)
         is_plain = ~is_traced
         # These changes are deletes.
         if group.after is None:
             for row in self._reinserted(group):
+                # A traced delete is judged later, together with the other steps of its key.
                 if is_plain[row]:
                     is_plain[row] = False
                     step = group.steps[row]
@@ -187,6 +197,7 @@ class RowCheck(ABC):
             moves = self._moves[rule][role]
             for values, others, delta in ((present, restored, -1), (restored, present, 1)):
                 pairs = zip(values, others or repeat(()), group.steps, strict=False)
+                # An update that keeps a key's value does not move it, and a value with a NULL takes no part in a key.
                 moves += [(own, step, step, delta) for own, other, step in pairs if own != other and NULL not in own]
 
     def _trace(self, table: UndoTable, changes: Sequence[_Traced]) -> None:
@@ -215,23 +226,31 @@ class RowCheck(ABC):
             chain, row, rewritten = self._take_row(table, change, found)
             if row is not None:
                 rewritten = self._follow_rewrites(table, chain, change, row, rewritten)
+                # The first check finds the rewritten columns itself. A recheck finds none, and follows the plan.
                 untouched = rewritten.columns if planned is None else planned
                 result = self._take_back(table, chain, change, row, untouched)
             elif not _changes_key(table, change) and self._missing_rows_are_deleted(table):
-                # The row is missing. If later work has deleted it, there is nothing left to undo.
+                # The row is missing, and can only have been deleted after the mistake. So there is nothing to undo.
                 self._ledger.add_needless(step, chain, Needless.DELETED)
                 return
             else:
+                # The row may still exist under another key, or this update has changed its key, or it has vanished
+                # since the first check.
                 self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
         # The undo of an insert leaves no row.
         if result is not None:
             track = self._track(table, _key(table, result), found)
+            # A delete and a newer insert with the same key count as one row, and so as one chain. In a table without a
+            # key (`is_scan`), equal rows are independent of each other.
             if change.after is None and track.freed_by is not None and not table.lookup.is_scan:
-                chain = track.freed_by  # the mistake has deleted the row, and then inserted another with its key
-                if track.was_gone:  # only the user knows whether the later delete was meant for the old row too
+                chain = track.freed_by
+                # The inserted row was deleted after the mistake. Only the user knows whether that delete was meant for
+                # the old row too.
+                if track.was_gone:
                     self._ledger.add_row_conflict(Conflict(chain, chain, ConflictKind.ROW_GONE, ""))
             track.freed_by = None
             track.rows.append((chain, result, rewritten))
+        # This is not the newest step of its row.
         if chain != step:
             self._ledger.link(step, chain)
         self._add_moves(table, step, chain, row, result)
@@ -265,7 +284,8 @@ class RowCheck(ABC):
     ) -> _Row | None:
         """Return a row after the undo of an insert or an update, which does not write the `untouched` columns.
 
-        If later work is in the way, enter the conflict, and go on as if the whole old row were back.
+        The undo of an insert leaves no row, and returns None. If the row was changed again in a way that prevents the
+        undo, enter the conflict, and go on as if the whole old row were back.
         """
         step, _, before, after, _ = change
         if changed := self._changed_again(table, change, row, untouched):
@@ -280,11 +300,17 @@ class RowCheck(ABC):
     def _changed_again(
         self, table: UndoTable, change: _Traced, row: _Row, untouched: frozenset[int]
     ) -> Collection[int]:
-        """Return the columns whose later values keep a change from being undone. Or else note how to undo it."""
+        """Return the columns whose later values keep a change from being undone.
+
+        If an update has none, also note how to undo it. `row` is the row as it is now, after the undo of its newer
+        steps.
+        """
         assert change.after is not None
         later = {position for position in table.plain if row[position] != change.after[position]} | untouched
-        if change.before is None:  # the undo of an insert would delete any later value
+        # The undo of an insert would delete any later value. That is allowed only in the columns that the user keeps.
+        if change.before is None:
             return later - table.kept
+        # The `untouched` columns are not written, and `FirstCheck` judges them with all the steps of the row.
         if clashing := (later - untouched) & _compared(table, change.changed):
             return clashing
         return self._assign(table, change, later)
@@ -303,6 +329,8 @@ class RowCheck(ABC):
         results = [formula.position for formula in stale]
         # A formula without a position is a CHECK constraint.
         has_check = None in results
+        # Only MariaDB's CHECK constraints are formulas, because it does not test them on row events. And older servers
+        # do not compute a generated column that a row event leaves out.
         needs_sql = has_check or not self._session.dialect.derives_columns_of_row_events
         # The key by which the row is found would change, or SQL is needed and would run the table's triggers.
         if any(position in table.key for position in results) or (needs_sql and table.may_have_triggers):
@@ -322,8 +350,10 @@ class RowCheck(ABC):
     def _merge(self, table: UndoTable, step: int, row: _Row, before: _Row, after: _Row) -> _Row:
         """Return a row after the undo of an update. A generated column is known only if all its inputs are the old."""
         columns = self._assignments[step].columns
+        # A row has no forms for virtual and hidden columns, although those may be among the written ones.
         result = row | {position: before[position] for position in columns if position in before}
         for position, inputs in table.formulas_of(columns):
+            # This leaves out CHECK constraints, and the virtual and hidden columns.
             if position in result:
                 is_known = not inputs & table.mixed and all(
                     row[at] == after[at] and result[at] == before[at] for at in inputs
@@ -396,6 +426,7 @@ class FirstCheck(RowCheck):
         self._finds_reinserted = finds_reinserted
 
     def _planned_rewrites(self, steps: range) -> Mapping[int, frozenset[int]]:  # noqa: ARG002
+        """Return no columns, because there is no earlier check."""
         return {}
 
     def _missing_rows_are_deleted(self, table: UndoTable) -> bool:
@@ -423,12 +454,15 @@ class FirstCheck(RowCheck):
         # Only updates are followed.
         if before is None or after is None:
             return newer
+        # These are the columns of this update that were written again, as a newer step or the row itself shows.
         own = {at for at in _compared(table, changed) if at in newer.columns or row[at] != after[at]}
         if not own:
             return newer
         wrong = (newer.wrong - own) | {at for at in own if row[at] != before[at]}
+        # Children may need the old value of such a column. It is not noted as rewritten, so the step becomes a conflict
+        # at once, and its moves show the ledger that the parent does not come back.
         if self._is_referenced(table, wrong):
-            return newer  # a conflict at once, whose moves show the ledger that the parent does not come back
+            return newer
         found = _Rewritten(newer.step if newer.columns else step, newer.columns | own, wrong)
         self._ledger.add_rewritten(step, own)
         self._ledger.suspect(chain, _clash(table, chain, found.step, wrong) if wrong else None)
@@ -465,6 +499,7 @@ class Recheck(RowCheck):
             found = self._fetch(table, tracks)
             for key, track in tracks.items():
                 rows = found.get(key, [])
+                # The key must have the rows that no step has touched, and those that the steps have put there.
                 if len(rows) != track.found - track.used + len(track.rows):
                     return table
                 for (_, expected, _), row in zip(track.rows, rows, strict=False):
@@ -476,22 +511,27 @@ class Recheck(RowCheck):
         return self._plan.rewritten(steps)
 
     def _missing_rows_are_deleted(self, table: UndoTable) -> bool:  # noqa: ARG002
+        """Return False. The plan omits rows that were deleted before the first check, so this one has just vanished."""
         return False
 
     def _reinserted(self, group: Group) -> list[int]:  # noqa: ARG002
+        """Return no rows. One that was put back since the first check shows as a conflict on its key."""
         return []
 
     def _follow_rewrites(
         self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten  # noqa: ARG002
     ) -> _Rewritten:  # fmt: skip
+        """Find no rewritten columns, so that a column to undo is a conflict if it changed after the first check."""
         return newer
 
 
 def _compared(table: UndoTable, changed: frozenset[int]) -> frozenset[int]:
-    """Return the columns of an update in which a later value can be a conflict. A later time of ON UPDATE
-    CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
+    """Return the columns of an update in which a later value can be a conflict.
+
+    A later time in a column with ON UPDATE CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
     """
     others = changed - table.auto_updated
+    # After a choice of columns, the images may hide the other columns that the update has changed.
     if others or table.is_narrowed:
         return others
     return changed  # the update has changed nothing else, so it has set that time on purpose

@@ -4,6 +4,9 @@
 2. Read their row changes from the binlogs. A spare server gives those that the binlogs lack.
 3. Read the log since then, to learn what earlier runs have already undone. `WorkLeft` says what remains.
 4. Check the remaining changes against the source's rows, ask the user, and undo them in batches.
+
+A part is the changes of one transaction to one table. A spare server is the empty server of --spare, on which a backup
+is restored. `DbaSession.perform` calls its action, or in a dry run its `preview`.
 """
 
 from __future__ import annotations
@@ -195,6 +198,7 @@ class UndoRun:
             case WorkLeft.DROPPED_TABLES_AND_ROWS:
                 self._undo_with_dropped_tables(work, migrations)
         self.result.tables = work.restorer.tables
+        # `_undo_rows` may have found no row to undo. But a table or a counter that has come back is work too.
         if work.restorer.tables:
             self.result.is_finished = False
 
@@ -221,6 +225,8 @@ class UndoRun:
         # An earlier run has saved the rows that it skipped, so the summary names that file again.
         if result.undone_by and conflict_file.path.exists():
             result.saved_to = conflict_file.path
+        # A foreign key that was dropped after the mistake may have cascaded its deletes. --accept-cascades says that
+        # the user does without such rows.
         if not request.accept_cascades:
             # With a spare server, a parent counts even if it is undone: its children may still be left to undo.
             parts = [part for part in mistake.parts if part.rows_left or request.spare is not None]
@@ -283,6 +289,7 @@ class UndoRun:
                 advice = self._advise_on_conflicts(work, planner, plan)
                 raise ConflictsError(error.problem.summary, advice=advice) from error
             if session.observer.dry_run:
+                # Nothing was committed, so report the rows that a real run would undo.
                 self.result.rows = plan.ledger.count_to_undo(range(plan.steps))
 
     def _warn_of_triggers(self, plan: UndoPlan) -> None:
@@ -316,6 +323,7 @@ class UndoRun:
         result = self.result
         note = self._session.observer.note
         unrestored = Unrestored(plan, self._session.tick)
+        # These conflicting columns only record each save, like updated_at. Keeping them leaves no damage.
         harmless = unrestored.harmless(result.conflict_columns)
         options = []
         remaining = count_conflicts(harmless) if harmless else result.conflicts
@@ -325,6 +333,7 @@ class UndoRun:
             resolved = f"{result.conflicts - remaining:,} of {result.conflicts:,}"
             note(f"  {shell_words(*options)} (recommended, resolves {resolved}): {unrestored.if_kept(harmless)}")
         note(f"  --skip-conflicts: {unrestored.if_skipped()}")
+        # Other columns were changed again too, and the mistake has updated them.
         if values := unrestored.if_kept(column for column in result.conflict_columns if column not in harmless):
             note(f"  --keep-column (not recommended, because these may be the damaged values): {values}")
         return options
@@ -333,8 +342,11 @@ class UndoRun:
         """Check the remaining changes once more with some columns kept, and return the number of conflicts."""
         session = self._session
         choice = self._request.choice.keeping(kept)
-        with suppress(OperationError):  # then the option would not help
-            if self.result.rows:  # the batches that this run has committed must not be counted again
+        # If the undo would be refused with these columns kept, the option resolves no conflict.
+        with suppress(OperationError):
+            # The conflicts arose after some batches were committed. Reading their savepoints from the log keeps those
+            # batches out of the count.
+            if self.result.rows:
                 wait_for_log(session, self._cluster)
                 work.later_log.catch_up(session)
             choice.select_tables(session, work.mistake)
@@ -355,7 +367,7 @@ class UndoRun:
         if done := self.result.rows_undone_before:
             note(f"An earlier run has undone or skipped {done:,} of {done + mistake.rows_left:,} row changes.")
         status = read_binlog_status(session)
-        # The filters are binlog_do_db and binlog_ignore_db.
+        # The filters are binlog_do_db and binlog_ignore_db. There is no status if the server writes no binlog.
         if status is not None and status.filters:
             note(f"The source has {' and '.join(status.filters)}: changes that it has not logged are not undone.")
         for line in restorer.describe():
@@ -400,8 +412,11 @@ def _check_events(originals: Sequence[OriginalTransaction]) -> None:
     """Refuse a transaction whose events are not enough to undo it, and the end of an XA transaction by itself."""
     prepared = {original.xid for original in originals if original.transaction.is_prepared}
     for original in originals:
+        # The refusal was noted while the events were read, as for DDL or the statement format, and no spare server has
+        # made up for it.
         if original.transaction.refusal is not None:
             raise original.transaction.refusal
+        # The user has named an XA COMMIT or XA ROLLBACK, but not the XA PREPARE that has the rows.
         if original.ends_xa and original.xid not in prepared:
             advice = Message("Name its XA PREPARE, which ", suggest("binlogs search"), " lists")
             raise original.transaction.cannot_undo(Obstacle.XA, "only ends an XA transaction", advice=advice)
@@ -412,14 +427,17 @@ def _check_numbering(mistake: Mistake, later_log: LaterLog) -> None:
 
     The two number a transaction's changes differently, so the earlier run's savepoints do not say which ones are left.
     """
-    if later_log.taken_back_by:  # an earlier run has itself been undone
+    # The user has undone an earlier run, as the advice below says. Its savepoints are then no obstacle.
+    if later_log.taken_back_by:
         return
     for part in mistake.parts:
+        # The part needs no more work, or no earlier run has counted its changes in the other way.
         if not part.rows_left or not part.has_other_numbering:
             continue
         earlier_run = f"an earlier run, up to {later_log.undone_by}"
         problem = f"{earlier_run}, has undone changes of {part.original.name} to {part.table}"
-        # If --spare is given, `_attempt` answers this error by getting all rows from the spare server.
+        # The earlier run had this part's rows from a spare server, and this one has them from the binlog. If --spare is
+        # given, `_attempt` answers this error by getting all rows from the spare server.
         if not part.is_from_spare:
             raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
         advice = f"Undo that run's transactions first, or add --keep-table {shell_words(part.table)}"

@@ -28,6 +28,7 @@ def check_source(session: DbaSession, cluster: ClusterView) -> None:
     address = session.address
     expected = cluster.source_identity
     identity = read_identity(session, as_member=False)
+    # The nodes' address for the source, or that of --source, leads to another server from this machine.
     if session.dialect.flavor is not cluster.flavor or identity.name != expected.name:
         raise OperationError(
             f"{address} is not the cluster's source, which the nodes know as {cluster.source}. Give --source the "
@@ -87,7 +88,9 @@ def wait_for_log(session: DbaSession, cluster: ClusterView) -> None:
         cluster.refresh()
         last = cluster.state.file
         if end is not None:
+            # There is no last file while the cluster's log is empty.
             return last is not None and last.source_end.reaches(end)
+        # Here the errant transactions are simply those of the source that the cluster has not received yet.
         return not compare(gtids, cluster.state).errant()
 
     if not session.wait_until(has_arrived, _ARRIVAL_WAIT):

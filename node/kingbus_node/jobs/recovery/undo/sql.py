@@ -27,8 +27,9 @@ _MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
 
 
 def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | None = None) -> str:
-    """Return the statement that undoes a change; '' if that needs none. An update is undone in those of `columns` that
-    it has changed, by default in all of those.
+    """Return the statement that undoes a change, or '' for an update that has changed none of the columns to undo.
+
+    Those are `columns`, or by default all that are not generated.
     """
     before = None if change.before is None else change.table.values(change.before)
     after = None if change.after is None else change.table.values(change.after)
@@ -85,8 +86,10 @@ def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
         if data is None:
             conditions.append(f"{name} IS NULL")
         elif field.column.type is ColumnType.JSON:
+            # Only a table without a key is searched by JSON. A digest is compared, because = is not exact for it.
             conditions.append(f"{field.expression} = '{field.form(data)}'")
         elif field.is_string and table.lookup.is_scan:
+            # `is_scan` means that the table has no key. A collation could then match a row that differs in case.
             conditions.append(f"CAST({name} AS BINARY) = {_string(field.string(data), 'binary')}")
         else:
             conditions.append(f"{name} = {_literal(table, field, data)}")
@@ -110,7 +113,7 @@ def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:
     if field.column.type is ColumnType.ENUM:
         names = [name for at, name in members if number == at + 1]
     else:
-        names = [name for at, name in members if number >> at & 1]
+        names = [name for at, name in members if number >> at & 1]  # a SET has a bit for each member
     shown = re.sub(r"[^\w ,.+-]", "?", ",".join(names))
     return f"{field.literal(form)} /* {shown} */"
 

@@ -47,7 +47,10 @@ class TableRestorer:
     """
 
     def __init__(self, session: DbaSession, mistake: Mistake, pending: list[LostTable], choice: Choice) -> None:
-        """Compare the `pending` tables with the source, and change nothing. Also raises CannotUndoError."""
+        """Compare the `pending` tables with the source, and change nothing. Also raises CannotUndoError.
+
+        Those are the tables that the mistake has dropped or emptied, and that no earlier run has finished.
+        """
         self._session = session
         self._mistake = mistake
         self._states = {lost: self._read_state(lost) for lost in pending}
@@ -68,6 +71,7 @@ class TableRestorer:
 
     def _read_state(self, lost: LostTable) -> _TableState:
         """Return the state of a table on the source. Raises CannotUndoError if a dropped one cannot come back."""
+        # The statement was a TRUNCATE, or has removed partitions.
         if not lost.removal.drops:
             return _TableState.EMPTIED
         self._check_dropped(lost)
@@ -95,6 +99,8 @@ class TableRestorer:
         changers = [part.original for part in self._mistake.parts if part.table == name]
         changers += [other.original for other in self._mistake.lost if other.name == name]
         for changer in changers:
+            # A later transaction of the mistake has changed a new table with this name. One name cannot get the rows of
+            # both tables back.
             if changer.start.order > lost.original.start.order:
                 reason = f"dropped {name}, and {changer.name} changed another table of that name"
                 raise refuse(Obstacle.TABLE_CHANGED, reason, advice="Undo them separately")
@@ -170,7 +176,7 @@ class TableRestorer:
             yield "A dry run creates no table, so it neither shows these rows nor checks them for conflicts."
         for name in self._low_counters:
             yield f"AUTO_INCREMENT of {name} goes back up to {self._counters[name]}."
-        # DROP DATABASE has a name without a table.
+        # A DROP DATABASE names its database with None for the table.
         dropped_databases = {lost.name.database for lost in self._states if lost.removal.tables[0].table is None}
         for database in dropped_databases:
             yield f"The views, routines and events of {database} are not restored. To get them, restore a server."
@@ -184,6 +190,7 @@ class TableRestorer:
         if name not in shadowed_tables(lost.staging):
             yield "Warning: that name is cut short, so a table filter that names the table must list it too."
         collation = self._collation(name.database)
+        # There is no collation if the database was dropped too. It is then created again with its old one.
         if collation and any(trigger.database_collation != collation for trigger in lost.triggers):
             yield f"Warning: the variables in its triggers get the database's present collation, {collation}."
 
@@ -224,6 +231,7 @@ class TableRestorer:
             with suppress(ServerError, OperationError):  # the next run drops them
                 self._drop_staging()
                 for database in map(quote_name, created_databases):
+                    # Keep a database in which someone else has created a table meanwhile.
                     if not session.query(f"SHOW TABLES FROM {database}"):
                         run_ddl(session, f"drop {database}", f"DROP {MARK} DATABASE {database}")
             raise
@@ -239,7 +247,9 @@ class TableRestorer:
 
     def raise_counters(self) -> None:
         """Give the tables their former AUTO_INCREMENT counters. Call this before the first row is written."""
-        self._drop_staging(only_unused=True)  # an application has created the table since a run was killed
+        # A killed run may have left a staging table that is no longer needed, because an application has created the
+        # real table since.
+        self._drop_staging(only_unused=True)
         for name, counter in self._counters.items():
             table = self.staged.get(name, name)
             if self._is_below(table, counter):

@@ -23,7 +23,7 @@ class Formula(NamedTuple):
     """Something that the server computes from a row: a generated column, a hidden hash, or a CHECK constraint."""
 
     position: int | None  # in a row image; None for a constraint
-    inputs: frozenset[int]  # columns that are not generated; there may be too many
+    inputs: frozenset[int]  # the plain columns that it depends on; in doubt, a column is included
 
 
 class UndoTable:
@@ -52,6 +52,7 @@ class UndoTable:
         self.key = [field.position for field in matched.key] or self.plain
         self.lookup = RowLookup(self.name, self.fields_at(self.key), matched.index, is_scan=not matched.key)
         self.formulas = _formulas(matched, read_unenforced_checks(session, self.name))
+        # A formula without a position is a CHECK constraint, which stores no value.
         self.uses_time_zone = any(
             formula.position is not None and columns[position].type == "timestamp"
             for formula in self.formulas
@@ -84,6 +85,7 @@ class UndoTable:
         """Return a row's values by their columns' names, for display."""
         named = zip(mapped.map.columns, self.matched.definition.columns, strict=False)  # without hidden columns
         columns = tuple(replace(logged, name=own.name, unsigned=own.unsigned) for logged, own in named)
+        # MariaDB logs a hidden column after the others for each unique key on long values.
         cells = [cell for cell in read_image(mapped.columns, image) if cell.column < len(columns)]
         return decode_image(TableMap(self.name, columns), cells)
 
@@ -105,7 +107,8 @@ def _inputs(expression: str, columns: Sequence[TableColumn]) -> frozenset[int]:
     while waiting:
         text = waiting.pop()
         for position, column in enumerate(columns):
-            # Servers escape or garble other characters when they show an expression.
+            # Servers escape or garble a name with other characters when they show an expression. Such a name cannot be
+            # searched for, so its column always counts as an input.
             is_plain = re.fullmatch(r"\w+", column.name, re.ASCII)
             is_named = not is_plain or re.search(rf"\b{column.name}\b", text, re.IGNORECASE)
             if is_named and position not in found:

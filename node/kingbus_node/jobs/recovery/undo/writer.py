@@ -61,7 +61,8 @@ def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
         "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # locks no gaps, in which applications insert
     ])  # fmt: skip
     inverter = Inverter(session.dialect, mistake.originals[-1].transaction.format_description)
-    # The first statement leaves a state that only the others end, so they are tried before it too.
+    # On MySQL, the first opening statement leaves gtid_next waiting for a GTID event, and the second resets it. The
+    # second is tried beforehand too, so that an account that may run only the first does not leave the session stuck.
     return inverter if _may_run(session, [*inverter.opening[1:], *inverter.opening]) else None
 
 
@@ -99,13 +100,17 @@ class Writer(ABC):
         """Yield the statements that undo pieces, newest first, in lists that can be sent together."""
 
     def write(self, packets: Iterable[Sequence[str]]) -> bool:
-        """Run `packets` in the open transaction. Return whether that has changed a row."""
+        """Run `packets` in the open transaction. Return whether that has changed a row.
+
+        There are no packets if the batch has only updates that have changed no value.
+        """
         has_written = False
         for statements in packets:
             self._session.run(*statements)
             self._session.tick()
             has_written = True
-        if self._resets_time:  # row events have set it
+        # Row events set the session's timestamp to their own.
+        if self._resets_time:
             self._session.run(_RESET_TIME)
         return has_written
 
@@ -114,6 +119,7 @@ class Writer(ABC):
         for piece in pieces:
             for step, change in reversed(list(zip(piece.steps, piece.run.changes(), strict=True))):
                 columns = assignments[step].columns if step in assignments else None
+                # There is no statement for an update that has no column to undo.
                 if statement := inverse_sql(self._tables[piece.part.table], change, columns):
                     yield statement
 
@@ -181,8 +187,12 @@ class EventWriter(Writer):
     def packets(
         self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
     ) -> Iterator[list[str]]:
-        """Yield BINLOG statements, and between them SQL for the updates whose assignment asks for that."""
-        # A generated column is computed in the zone that its writer most likely had.
+        """Yield BINLOG statements, and between them SQL for the updates whose assignment asks for that.
+
+        An assignment does so if a row event would leave a generated column stale, or would bypass a CHECK constraint.
+        """
+        # The session is in UTC. But a column that is generated from a TIMESTAMP must be computed in the time zone that
+        # its writer most likely had, which is the server's default.
         needs_global_zone = any(group.table.uses_time_zone for group in groups)
         for is_sql, writes in groupby(_writes(pieces, groups, assignments), lambda write: isinstance(write, str)):
             if is_sql:
@@ -232,6 +242,8 @@ class _Updates:
         """Yield the writes for a piece of the group: one for all its rows, unless some have their own assignment."""
         first = bisect_left(self._steps, piece.step)
         usual = Assignment(self._columns)
+        # The row check gives a row other columns than the usual ones if its update has changed fewer, or if some were
+        # written again after the mistake.
         if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):
             rows = slice(first, first + piece.run.rows)
             # There are no columns if the updates have changed no value.
@@ -243,7 +255,7 @@ class _Updates:
             if is_sql:
                 check_spelling(self._table, change)
                 yield inverse_sql(self._table, change, columns)
-            elif columns:
+            elif columns:  # otherwise this row has nothing left to write
                 written = change.table.only(columns)
                 image = written.image(change.table.values(change.before or b""))
                 yield RowChange(written, image, self._keys[first + number], after_table=self._finder)

@@ -77,7 +77,11 @@ class Alter:
 
 
 class AlterParser(Tokens):
-    """Reads one ALTER TABLE. Its methods raise NotUnderstoodError for anything that they do not know to be safe."""
+    """Reads one ALTER TABLE. Its methods raise NotUnderstoodError for anything that they do not know to be safe.
+
+    `token` is the current token: a word in upper case, or '' at the end. `skip` moves past any of the given tokens, in
+    any order, and returns whether there was one. `find` moves to the first of them outside parentheses.
+    """
 
     def __init__(self, statement: Statement) -> None:
         super().__init__(statement.text, statement.database, statement.sql_mode, truncated=statement.truncated)
@@ -91,6 +95,7 @@ class AlterParser(Tokens):
         _expect(self.find("IGNORE", "TABLE") == "TABLE")  # IGNORE deletes rows that violate a new key
         self.skip("IF", "EXISTS")
         self.name()
+        # MariaDB's WAIT is followed by a number of seconds.
         if self.skip("WAIT"):
             self.advance()
         while self.token not in ("", ";"):
@@ -122,6 +127,7 @@ class AlterParser(Tokens):
                 _expect(charset != "default")
                 self._alter.converts_to = charset
         else:
+            # These words change no column. After DEFAULT, the next call reads the character set.
             return self.skip("DEFAULT", "FORCE", "NOWAIT")
         return True
 
@@ -138,6 +144,7 @@ class AlterParser(Tokens):
             self.skip("COLUMN", "IF", "EXISTS")
             self._new_defaults.add(self.identifier().lower())
         elif verb in ("ADD", "DROP", "RENAME") and self.token in _KEYS:
+            # ADD CONSTRAINT may introduce a PRIMARY KEY.
             self._alter.adds_primary_key |= self.find(",", "PRIMARY", consume=False) == "PRIMARY"
         elif (verb, self.token) not in (("ADD", "PARTITION"), ("ENABLE", "KEYS"), ("DISABLE", "KEYS")):
             self._read_columns(verb)
@@ -146,10 +153,11 @@ class AlterParser(Tokens):
 
     def _read_columns(self, verb: str) -> None:
         """Read the rest of a clause that adds, drops, modifies, changes or renames columns, after its `verb`."""
+        # The word COLUMN is optional after these verbs. Without it, RENAME would rename the table.
         _expect(self.skip("COLUMN") or verb in ("ADD", "DROP", "MODIFY", "CHANGE"))
         clauses = self._alter.clauses
         is_conditional = self.skip("IF", "NOT", "EXISTS")
-        is_list = self.skip("(")
+        is_list = self.skip("(")  # as in ADD (a INT, b INT)
         name = self.identifier().lower()
         if verb == "ADD":
             clauses.append(Clause("", name, self._read_declaration(), is_conditional))
@@ -159,6 +167,7 @@ class AlterParser(Tokens):
             self.skip("RESTRICT", "CASCADE")
             clauses.append(Clause(name, "", None, is_conditional))
         else:
+            # The verb is MODIFY, which keeps the name, or CHANGE or RENAME. Only RENAME has no definition.
             self.skip("TO")
             new = name if verb == "MODIFY" else self.identifier().lower()
             clauses.append(Clause(name, new, None if verb == "RENAME" else self._read_declaration()))
@@ -166,12 +175,14 @@ class AlterParser(Tokens):
     def _read_declaration(self) -> Declaration:
         """Read a column's definition after its name: its type and its attributes."""
         found = Declaration(read_type(self, escapes=self._escapes))
-        # For a TIMESTAMP, that depends on explicit_defaults_for_timestamp.
+        # A column allows NULL by default. Whether a TIMESTAMP does depends on explicit_defaults_for_timestamp, so that
+        # is not assumed.
         is_nullable = found.type.kind is not ColumnType.TIMESTAMP2
         charset = found.type.charset
         while self.token not in _ENDS:
             if self.token in _CHARSET:
                 named = self._read_charset()
+                # A type such as NVARCHAR or BLOB implies its character set, and a COLLATE only repeats it.
                 charset = charset or named
             elif self.skip("NOT", "PRIMARY", "KEY"):
                 self.skip("NULL")
@@ -193,10 +204,12 @@ class AlterParser(Tokens):
             case "FIRST":
                 found.is_placed = True
             case "AS" | "AFTER" | "COMMENT" | "CHECK":
+                # Each of these is followed by one token or by parentheses, whose content does not matter.
                 found.is_generated |= word == "AS"
                 found.is_placed |= word == "AFTER"
                 self.skip_one()
             case "ON":
+                # ON UPDATE CURRENT_TIMESTAMP has no effect on the existing rows, so its value is only passed over.
                 _expect(self.skip("UPDATE"))
                 self._read_default()
             case "REFERENCES":
@@ -223,6 +236,7 @@ class AlterParser(Tokens):
         is_introduced = self.skip("_UTF8MB4", "_UTF8MB3", "_UTF8", "_BINARY", "N")
         if self.token.startswith("'" if self._statement.sql_mode & ANSI_QUOTES else ("'", '"')):
             return self._read_text()
+        # Do not consume the end of the clause, which the caller needs.
         value = NoLiteral.COMPUTED if self.token in _ENDS else self._read_word()
         # After an introducer such as _utf8mb4, only quoted text is understood.
         return NoLiteral.COMPUTED if is_introduced else value
@@ -232,7 +246,7 @@ class AlterParser(Tokens):
         text = unquote(self.advance(), escapes=self._escapes)
         collation = self._statement.collation
         is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
-        # A session in utf8mb3 garbles the characters beyond these.
+        # A session in utf8mb3 garbles the characters from U+FFFD on.
         return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED
 
     def _read_word(self) -> Default:
@@ -246,6 +260,7 @@ class AlterParser(Tokens):
         if self.token == "(":
             is_empty = self._text.startswith("()", self.span[0])
             self.skip_one()
+            # Of the function calls, only JSON_ARRAY() and JSON_OBJECT() without arguments count as constants.
             return _EMPTY_DOCUMENTS.get(word, NoLiteral.COMPUTED) if is_empty else NoLiteral.COMPUTED
         return {"NULL": None, "TRUE": Decimal(1), "FALSE": Decimal(0)}.get(word, NoLiteral.COMPUTED)
 

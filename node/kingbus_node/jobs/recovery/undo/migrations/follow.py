@@ -20,7 +20,7 @@ from kingbus_node.util.listing import list_some
 
 
 class NeedsOldDefinitionError(CannotUndoError):
-    """A refusal that a spare server can overcome, because it has the table's definition before the migration."""
+    """A refusal that --spare can overcome, because a restored backup has the table as it was at the mistake."""
 
 
 @dataclass(slots=True)
@@ -59,6 +59,7 @@ def follow_migrations(
             if is_oldest:
                 result.notes += _describe(part.table, migrations[part], conversions[key])
             # The migrations may have changed the inputs of generated columns, so the server must compute those again.
+            # One such table makes the whole undo use SQL, so the triggers need to be checked only once.
             if conversions[key].computed and not result.needs_sql:
                 _check_triggers(session, mistake)
                 result.needs_sql = True
@@ -70,7 +71,8 @@ def follow_migrations(
         try:
             return conversion_of(part, run).convert(run)
         except UncertainError as error:
-            # A value after the migrations is not known. A spare server helps only if the old definition is lacking.
+            # A value after the migrations is not known. A spare server helps only if the table's old definition would
+            # tell it, and the rows are not from a spare server already.
             problem = (
                 f"{part.original.name} changed {part.table}, which was altered since by {_names(migrations[part])}"
             )

@@ -30,7 +30,7 @@ class Redefinition(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Lineage:
-    """The past of a column."""
+    """The past of a column: its name before the migrations, and each definition that they have given it."""
 
     old_name: str  # '' if a migration has added it
     position: int | None = None  # now; None if it was dropped
@@ -66,6 +66,7 @@ def _check_conditional_clauses(migrations: Sequence[Migration]) -> None:
     A clause that was skipped shows in the number of columns, unless one of the other kind makes up for it.
     """
     conditional = [clause for _, alter in migrations for clause in alter.clauses if clause.is_conditional]
+    # A clause with an old name drops a column, and one without adds a column.
     if any(clause.old for clause in conditional) and any(not clause.old for clause in conditional):
         raise UncertainError("the binlog does not say what IF EXISTS and IF NOT EXISTS have skipped")
 
@@ -107,10 +108,13 @@ def _by_old_name(lineages: Sequence[Lineage]) -> dict[str, Lineage]:
 def locate(
     lineages: Sequence[Lineage], names: Sequence[str | None], fits: Callable[[Lineage, int], bool]
 ) -> dict[Lineage, int]:
-    """Return the old position of each column that is left. `names`: of the old columns, if they are known. `fits` tells
-    whether a column can have had the type at an old position. Raises UncertainError.
+    """Return the old position of each old column that still exists. Raises UncertainError.
+
+    `names` has the name of each old column, or None if that is not known. `fits` tells whether a column can have had
+    the type at an old position.
     """
     old = [lineage for lineage in lineages if lineage.old_name]
+    # The traced migrations lead back to another number of columns than the old rows have.
     if len(old) != len(names):
         raise UncertainError(UNLOGGED)
     places = range(len(names))
@@ -135,7 +139,9 @@ def _locate_by_types(old: Sequence[Lineage], places: range, fits: Callable[[Line
     found = _align(fixed, places, fits)
     is_certain = found == _align(reversed(fixed), reversed(places), fits)
     loose = [lineage for lineage in old if lineage not in found]
-    if len(fixed) < len(kept):  # tools write AFTER for a column that stays where it is
+    # Some column has been given FIRST or AFTER. Tools also write AFTER for a column that stays where it is, and only
+    # that case is accepted: no other column was moved or dropped, and the one free place is its present one.
+    if len(fixed) < len(kept):
         found[loose[0]] = min(set(places) - set(found.values()))
         is_certain &= len(loose) == 1 and [found[lineage] for lineage in kept] == list(places)
     if not is_certain:

@@ -24,8 +24,8 @@ class MemberHistory:
 
     def __init__(self, fold: Callable[[str], str]) -> None:
         self._fold = fold
-        self._tables: dict[TableName, dict[str, Members]] = {}  # that may exist; columns are in lower case
-        self._complete: set[str | None] = set()  # the databases that have no other tables
+        self._tables: dict[TableName, dict[str, Members]] = {}  # all that may exist; columns are in lower case
+        self._complete: set[str | None] = set()  # the databases all of whose tables are in `_tables`
         self._temporary: set[TableName] = set()  # a statement with such a name may mean either table
 
     def of(self, table: TableName, column: str) -> Members | None:
@@ -40,7 +40,8 @@ class MemberHistory:
             parser = ChangeParser(statement.text, statement)
             self._take(parser, [self._folded(change.table) for change in parser.changes()], statement)
         except (NotUnderstoodError, RecursionError):
-            # The parser does not know the syntax, or the statement is nested too deeply for it.
+            # The parser does not know the syntax, or the statement is nested too deeply for it. If it may be DDL, it
+            # may have changed any table whose name is in its text, or have created one anywhere.
             if parser is None or parser.verb in ("CREATE", "ALTER", "RENAME", "DROP"):
                 text = statement.text.lower()
                 self._tables |= {name: {} for name in self._tables if str(name.table).lower() in text}
@@ -66,6 +67,7 @@ class MemberHistory:
                 with suppress(NotUnderstoodError):
                     tables[names[0]] = _altered(old, statement)
             case "RENAME", "TABLE" | "TABLES":
+                # The names alternate between old and new.
                 for source, target in zip(names[::2], names[1::2], strict=True):
                     tables[target] = tables.pop(source, {})
             case "DROP", "TABLE" | "TABLES":
@@ -75,8 +77,10 @@ class MemberHistory:
     def _create(self, parser: ChangeParser, name: TableName, statement: Statement) -> None:
         """Follow a CREATE TABLE. MySQL logs one with IF NOT EXISTS although the table exists, so that may not count."""
         is_surely_new = name not in self._tables and name.database in self._complete
+        # `if_exists` is also set by IF NOT EXISTS.
         if parser.if_exists and not is_surely_new:
             return
+        # CREATE TABLE … LIKE copies the columns of the table `like`.
         if parser.like:
             self._tables[name] = dict(self._tables.get(self._folded(parser.like), {}))
         else:
@@ -108,7 +112,8 @@ def _altered(columns: dict[str, Members], statement: Statement) -> dict[str, Mem
     for old, new, declaration, is_conditional in clauses:
         # A renamed column keeps its members. A dropped one has no `new` name, and is left out below.
         members = declaration.type.members if declaration else columns.get(old)
-        if is_conditional and members != columns.get(new):  # ADD COLUMN IF NOT EXISTS may have been skipped
+        # ADD COLUMN IF NOT EXISTS may have been skipped. So the members are known only if both outcomes agree.
+        if is_conditional and members != columns.get(new):
             continue
         if new and members:
             result[new] = members

@@ -47,7 +47,11 @@ class OldMembers:
         self._search = lru_cache(1)(lambda original: (list[MemberHistory](), self._histories(original)))
 
     def find(self, part: TransactionPart, column: str) -> Members | None:
-        """Return the members of a column just before a change, or None if nothing shows them."""
+        """Return the members of a column just before a change, or None if nothing shows them.
+
+        The histories that were read for another column of the same transaction are tried before any further one is
+        read.
+        """
         tried, further = self._search(part.original)
         for history in tried:
             if members := history.of(part.table, column):
@@ -77,15 +81,21 @@ class OldMembers:
             note(Message("No backup shows them: ", error))
         age = _HOUR
         for log in (served, self._log):
-            if log is not served:  # its flag is from the reading for another purpose
+            # Reading sets `starts_at_oldest` once it has begun with the oldest file. The undo has used this log before,
+            # for other times, so its flag says nothing here.
+            if log is not served:
                 log.starts_at_oldest = False
             with suppress(CannotUndoError):  # the archive cannot be read
+                # Go further back until the whole log has been read, or the period begins before 1970.
                 while not log.starts_at_oldest and age < original.committed:
                     age *= _GROWTH
                     yield self._from_log(log.read(max(0, original.committed - age)), original)
 
     def _from_log(self, runs: Iterable[Run | Gap], original: OriginalTransaction) -> MemberHistory:
-        """Return the history of the DDL in `runs` between their last gap and a transaction; empty if they lack that."""
+        """Return the history of the DDL in `runs` between their last gap and a transaction.
+
+        It is empty if `runs` end before that transaction, because the missing DDL may have changed any member.
+        """
 
         def watch(statement: Statement, _name: str, place: FilePosition) -> None:
             # Only DDL before the transaction counts.
@@ -104,6 +114,7 @@ class OldMembers:
                 self._source.tick()
                 if isinstance(found, Gap):  # which may hide DDL
                     history = MemberHistory(self._fold)
+                    # A gap that is not placed may be anywhere in the next file, instead of before it.
                     has_gap_inside = not found.is_placed
                 elif scanner.last is not None and scanner.last.reaches(original.start):
                     return history

@@ -1,4 +1,8 @@
-"""Convert a table's old row images to its present columns."""
+"""Convert a table's old row images to its present columns.
+
+A migration is an ALTER TABLE that has kept the rows. A column's lineage has a step for each migration that has added or
+redefined it. A step has the column's new declaration, or none for CONVERT TO CHARACTER SET.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +65,7 @@ class PresentTable:
         self.mapped = MappedTable(mapped, TableMap.parse(mapped, server.dialect.flavor))
         self.layouts = [_layout(column) for column in self.mapped.map.columns]
         plain = {column.name.lower() for column in self.columns if not column.formula}
+        # Without a unique key on NOT NULL columns, or if that has a generated column, any plain column may be needed.
         key = next((set(index.columns) for index in definition.unique_indexes if index.finds_rows), plain)
         self.key = key if key <= plain else plain  # the columns by which an undo may look for a row
 
@@ -86,8 +91,11 @@ class Conversion:
         old_columns: Sequence[TableColumn] | None = None,
         find_members: Callable[[str], Members | None] = lambda _column: None,
     ) -> None:
-        """`migrations`: all since `old`, in order. `old_columns`: the definition behind `old`, if it is known.
-        `find_members` is asked, by a column's old name, only for members that are needed and that neither of them has.
+        """Match the columns of the table map `old` with the present ones.
+
+        `migrations` are all those since `old`, in order. `old_columns` is the table's definition at that time, if it is
+        known. `find_members` returns the members of an ENUM or a SET by the column's old name. It is called only if
+        they are needed, and neither `old` nor `old_columns` has them.
         """
         self._table = table
         self._old = old
@@ -119,6 +127,8 @@ class Conversion:
     def convert(self, run: RowRun) -> RowRun:
         """Return changes with the images that they would have in the present table."""
         table = self._table
+        # The server has to compute the generated columns again. One that is stored and depends on a TIMESTAMP could
+        # then get another value than it had, because its writer's time zone is not known.
         if self.computed and any(one.formula and not one.is_virtual for one in local_times(table.columns)):
             raise UncertainError("a generated column depends on the time zone")
         end = len(self._old.columns)
@@ -130,6 +140,7 @@ class Conversion:
         columns = []
         for at, _ in mapped.columns:
             source = sources[at]
+            # A column without a source was added by a migration. `_convert_column` gives it its default.
             values: _Values = [None] * len(images) if source is None else old.values(source)
             if at < len(self._stages) and self._stages[at]:  # a migration has added or redefined it
                 values = self._convert_column(at, values, run.rows)
@@ -160,13 +171,15 @@ class Conversion:
             try:
                 results[value] = self._convert_value(at, value)
             except UncertainError:
+                # A value that is not needed has no result, and becomes NULL.
                 if value in needed:
                     raise
         return [results.get(value) for value in values]
 
     def _convert_value(self, at: int, value: bytes | None) -> bytes | None:
-        """Take one value through each migration of its column. The migration that has added the column gives its
-        default.
+        """Take one value through each migration of its column.
+
+        If a migration has added the column, `value` is None, and that migration gives it the default.
         """
         source = self.sources[at]
         old = None if source is None else self._old_types[source]
@@ -194,6 +207,7 @@ class Conversion:
         stages = []
         stage = present if source is None else self._old_types[source]
         for _, declaration, charset in lineage.steps:
+            # CONVERT TO CHARACTER SET has no declaration, and changes only the character set.
             stage = declaration.type if declaration else stage
             # In MariaDB, JSON is another name for LONGTEXT in utf8mb4.
             if stage.kind is ColumnType.JSON and table.is_mariadb:
@@ -203,7 +217,8 @@ class Conversion:
             stages.append(stage)
         if not stages:  # no migration has added or redefined the column
             return []
-        # The server may have chosen a larger type for a string.
+        # The last migration must lead to the present type, or else some DDL is not in the binlog. Two string types may
+        # differ, because the server may have chosen a larger one.
         if {stage.kind, present.kind}.difference(STRINGS) and _meaning(stage) != _meaning(present):
             raise UncertainError(f"{UNLOGGED}, such as {table.columns[at].name}")
         return [*stages[:-1], present]
@@ -249,7 +264,11 @@ def _meaning(one: DataType) -> tuple[object, ...]:
 
 
 def _stale(table: PresentTable, changed: Sequence[TableColumn]) -> frozenset[int]:
-    """Return the generated and the hidden columns, if their old values may not hold after a change of some columns."""
+    """Return the positions of all generated and hidden columns, or none if their old values still hold.
+
+    They may not hold if one of the `changed` columns is generated, or may be an input of a generated column. In a table
+    with MariaDB's hidden hashes, any changed column counts.
+    """
     words = {word for column in table.columns for word in re.findall(r"\w+", column.formula.lower())}
 
     def may_be_input(name: str) -> bool:  # servers escape or garble other characters when they show an expression
@@ -266,6 +285,7 @@ def _images(mapped: MappedTable, columns: Sequence[_Values]) -> list[bytes]:
     nulls = np.packbits([[value is None for value in values] for values in columns], axis=0, bitorder="little")
     parts = [[bitmap.tobytes() for bitmap in nulls.T]]
     for (_, column), values in zip(mapped.columns, columns, strict=True):
+        # A value of variable size is preceded by its length. A NULL takes no bytes beside its bit in the bitmap.
         if prefix := column.prefix:
             parts.append([b"" if one is None else len(one).to_bytes(prefix, "little") + one for one in values])
         else:

@@ -47,6 +47,7 @@ class DataType:
         count = len(self.members or ())
         if self.kind is _T.ENUM:
             return 1 if count < 256 else 2
+        # A SET takes 1, 2, 3, 4 or 8 bytes.
         return (count + 7) // 8 if count <= 32 else 8
 
     @property
@@ -97,7 +98,10 @@ def charset_of(name: str) -> str:
 
 
 def read_type(tokens: Tokens, *, escapes: bool) -> DataType:
-    """Read a type up to its sign. Raises NotUnderstoodError."""
+    """Read a type's name, its arguments, and SIGNED, UNSIGNED or ZEROFILL. Raises NotUnderstoodError.
+
+    `escapes` says that a backslash is an escape character in strings.
+    """
     found = _NAMED.get(tokens.advance())
     if found is None:  # Kingbus does not know this type
         raise NotUnderstoodError
@@ -111,6 +115,7 @@ def read_type(tokens: Tokens, *, escapes: bool) -> DataType:
             raise NotUnderstoodError
     tokens.skip("SIGNED")
     found = replace(found, unsigned=tokens.skip("UNSIGNED", "ZEROFILL"))
+    # Members in another notation than quoted text, such as hex, are not understood.
     if found.kind in (_T.ENUM, _T.SET) and all(argument[0] in "'\"" for argument in arguments):
         return replace(found, members=tuple(unquote(member, escapes=escapes).rstrip(" ") for member in arguments))
     if not all(map(str.isdecimal, arguments)):
@@ -124,7 +129,8 @@ def _sized(found: DataType, length: int, scale: int | None = None) -> DataType:
         return found
     if found.kind in TIMES:
         return replace(found, scale=length)
-    if found.kind is _T.BLOB:  # at least this size
+    # BLOB(n) and TEXT(n) choose the smallest type that holds n.
+    if found.kind is _T.BLOB:
         return replace(found, length=(length.bit_length() + 7) // 8)
     # The one number of FLOAT(p) is a precision in bits, which only chooses between FLOAT and DOUBLE.
     if found.kind is _T.FLOAT and scale is None:
@@ -143,7 +149,11 @@ def defined_type(column: TableColumn, charsets: Charsets) -> DataType:
 
 
 def logged_type(table: TableMap, position: int, charsets: Charsets) -> DataType:
-    """Return what a table map tells of a type. The length of a string is in bytes."""
+    """Return what a table map tells of a type. The length of a string is in bytes.
+
+    Character sets, signs and members are optional metadata, which depends on binlog_row_metadata. They are None if the
+    map lacks them.
+    """
     column = table.columns[position]
     return DataType(
         column.type,

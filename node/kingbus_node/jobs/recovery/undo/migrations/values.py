@@ -1,6 +1,7 @@
 """Compute the value that ALTER TABLE would have stored, as a row image has it. No I/O.
 
-A value is only ever kept. Where the server would round, cut or reinterpret it, the functions raise UncertainError.
+A conversion may only change how a value is stored. Where the server would round, cut or reinterpret the value, the
+functions raise UncertainError. In an old type, None stands for a fact that the binlog does not give.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class UncertainError(Exception):
 
 
 class UnknownDefinitionError(UncertainError):
-    """The table's old definition would tell it."""
+    """The value is not known, but the table's definition before the migration would tell it."""
 
 
 def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
@@ -48,6 +49,7 @@ def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
         return _number(_read_number(data, old), new)
     if old.kind in _FLOATS and new.kind in (old.kind, _T.DOUBLE):
         return _converted_float(data, old, new)
+    # Any other change between kinds of type is refused. All spatial types have one kind, and cannot be told apart.
     _require(old.kind is new.kind and new.kind is not _T.GEOMETRY, "its values may have another meaning now")
     if new.kind in TIMES:
         return _converted_time(data, old, new)
@@ -109,6 +111,7 @@ def default_value(default: Default, new: DataType) -> bytes | None:
             return _number(Fraction(default), new)
         # In a string column, only plain digits are sure to be stored as they were written.
         _require(new.kind in STRINGS and str(default).isdecimal(), _NO_CONSTANT)
+    # The default is quoted text, or a number for a string column.
     return _text_default(str(default), new)
 
 
@@ -120,6 +123,7 @@ def _implicit_default(new: DataType) -> bytes:
         return (1 if new.kind is _T.ENUM else 0).to_bytes(new.member_bytes, "little")
     if new.kind in (_T.TIME2, _T.DATETIME2):
         return _time(0, 0, new)
+    # This refuses a TIMESTAMP and the spatial types. A DATE gets 0000-00-00, and the others an empty value.
     _require(new.kind in (*STRINGS, _T.DATE, _T.JSON), _NO_CONSTANT)
     return bytes(3) if new.kind is _T.DATE else b""
 
@@ -128,6 +132,7 @@ def _text_default(text: str, new: DataType) -> bytes:
     """Return the value that a quoted default has in a column's type."""
     if new.kind in STRINGS:
         return _string(text.encode(), _LITERAL, new)
+    # The text is a plain decimal number, other than a negative zero.
     if new.kind in (*_EXACT, *_FLOATS) and re.fullmatch(r"(-(?=.*[1-9]))?[0-9]+(\.[0-9]+)?", text):
         return _number(Fraction(text), new)
     if new.members is not None:  # the column is an ENUM or a SET
@@ -167,6 +172,7 @@ def _time_default(text: str, new: DataType) -> bytes:
 def _string(data: bytes, old: DataType, new: DataType) -> bytes:
     """Return a string in another string type, if the server would have kept its bytes."""
     if old.kind is _T.STRING:  # an image lacks the padding, which is a part of the value only in a BINARY
+        # Without the character set, the two cannot be told apart. That does not matter if the type has stayed.
         if old.charset is None and (new.kind, new.width) != (old.kind, old.width):
             raise UnknownDefinitionError("the binlog does not say whether it was CHAR or BINARY")
         if old.charset == "binary":
@@ -183,23 +189,29 @@ def _string(data: bytes, old: DataType, new: DataType) -> bytes:
 
 def _keeps_bytes(data: bytes, old: DataType, new: DataType) -> bool:
     """Return whether a string is sure to have the same bytes in the new character set as in the old one."""
-    if new.charset == "binary":  # a shorter CHAR might get its padding
+    # A binary column takes any bytes as they are. The exceptions are MariaDB's UUID and INET types, and a CHAR value
+    # that is shorter than its column, which might get its padding.
+    if new.charset == "binary":
         return old.charset not in PACKED and (old.kind is not _T.STRING or len(data) == old.width)
     if old.charset is not None and old.charset == new.charset:
         return True
     if old.charset in _UTF8 and new.charset in _UTF8:  # utf8mb3 lacks the characters of four bytes
         return new.charset == "utf8mb4" or max(data, default=0) < 0xF0
+    # The character sets differ or are unknown. ASCII is the same in most, and a zero byte suggests UTF-16 or the like.
     return data.isascii() and b"\0" not in data and {old.charset, new.charset}.isdisjoint(_NOT_ASCII)
 
 
 def _fits_length(data: bytes, old: DataType, new: DataType) -> bool:
     """Return whether a string is sure not to be too long for the new type."""
+    # The `length` of a BLOB or a TEXT is the number of bytes that store the length of a value.
     if new.kind is _T.BLOB:
         return len(data) < 1 << (8 * new.length)
     if len(data) <= new.length:  # it has no more characters than bytes
         return True
+    # The column has not become narrower, so every old value fits.
     if (old.kind, old.charset) == (new.kind, new.charset) and old.width <= new.width:
         return True
+    # Otherwise the characters have to be counted, which is done only for UTF-8.
     return new.charset in _UTF8 and len(data.decode(errors="replace")) <= new.length
 
 
@@ -215,7 +227,9 @@ def _read_number(data: bytes, old: DataType) -> Fraction | int:
 def _number(number: Fraction | int, new: DataType) -> bytes:
     """Encode a number in a numeric type. Refuse one that is out of range, or that has too many decimals."""
     _require(number >= 0 or not new.unsigned)
-    if new.kind in _FLOATS:  # with a scale, the server rounds in binary, which keeps only what is exact there
+    # Only FLOAT(M,D) and DOUBLE(M,D) have a length. The server rounds their values in binary, so a number is sure to
+    # stay only if it is exact in binary and has at most D decimals.
+    if new.kind in _FLOATS:
         _require(not new.length or (float(number) == number and (number * 10**new.scale).denominator == 1))
         return struct.pack(_FLOATS[new.kind], float(number))
     scaled = number * 10**new.scale
@@ -246,6 +260,7 @@ def _decimal(scaled: int, new: DataType) -> bytes:
         bits = bits | group << shift
         shift = shift + 8 * DECIMAL_BYTES[digits]
     _require(not rest)
+    # The highest bit is set in a number that is not negative. A negative one has all its other bits inverted.
     inverted = (1 << shift - 1) - 1 if scaled < 0 else 1 << shift - 1
     return (bits ^ inverted).to_bytes(decimal_size(new.length, new.scale), "big")
 

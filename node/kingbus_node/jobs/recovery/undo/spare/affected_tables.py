@@ -1,4 +1,8 @@
-"""Find the tables in which the binlog lacks a transaction's changes, by the triggers and foreign keys of its time."""
+"""Find the tables in which the binlog lacks a transaction's changes, by the triggers and foreign keys of its time.
+
+Such a transaction is called incomplete. A series is many of them whose tables are compared only once, before the first
+and after the last. That needs row events for every change to those tables in between.
+"""
 
 from __future__ import annotations
 
@@ -115,7 +119,7 @@ class AffectedTableFinder:
             self._watch_statement(change, transaction.gtid, original)
             return
         if self._has_begun:
-            self._changed_rows.add(change)
+            self._changed_rows.add(change)  # for `series_tables`
         if original is not None:
             self._tables[original].update(self._cascaded(*change))
 
@@ -147,18 +151,23 @@ class AffectedTableFinder:
         """Refuse a statement whose result a replay would not repeat. Note one whose result depends on the order of
         rows.
         """
-        if statement.truncated:  # it would seem to have every word
+        # Only the start of a very long statement is read. `SqlText.mentions` would be true for every word then.
+        if statement.truncated:
             return
         sql = SqlText(statement.text, statement)
         if function := next((name for name in _UNREPEATABLE if sql.mentions(name, "(")), None):
             reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
             raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+        # RAND() repeats its numbers, because the binlog has its seed. But the rows may get them in another order.
         if sql.mentions("LIMIT") or sql.mentions("RAND", "("):
             self.depends_on_order.add(original)
 
 
 def read_definitions(server: DbaSession) -> Iterator[Statement]:
-    """Yield the statements that a dump of the server would have, and that a clone lacks. Raises ServerError."""
+    """Yield the CREATE statements of a server's tables, routines and triggers. Raises ServerError.
+
+    A dump has these statements, but a clone has only data files. So they are read from the server once it is restored.
+    """
     for name in list_tables(server):
         yield Statement(str(server.query(f"SHOW CREATE TABLE {quote_table(name)}")[0][1]).encode(), name.database)
     for listing in _PROGRAMS:

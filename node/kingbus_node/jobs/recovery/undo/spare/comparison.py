@@ -57,6 +57,8 @@ class Comparison:
         self._stored = [column for column in table.columns if not column.is_virtual]
         self._plain = [column for column in table.columns if not column.formula]
         named = {column.name.lower(): column for column in self._stored}
+        # The key must be a usable index on NOT NULL columns. None of them may be virtual, because the copies lack
+        # those.
         self._index = next((one for one in table.unique_indexes if one.finds_rows and {*one.columns} <= {*named}), None)
         self.key = [] if self._index is None else [named[column] for column in self._index.columns]
         self._rows = 0  # in the copies
@@ -66,7 +68,11 @@ class Comparison:
         sessions.run(f"CREATE TABLE {self._logged} LIKE {self._table}")
 
     def keep_rows(self, *, in_place: bool) -> None:
-        """Copy the rows before the transaction. With `in_place`, the server will not apply it, so no copy is needed."""
+        """Copy the rows before the transaction.
+
+        `in_place` is set for a final DROP or TRUNCATE, which the server will not apply. The table itself is then the
+        copy.
+        """
         if in_place:
             self._copies = [self._table]
             self._rows = self._sessions.count([self._table])
@@ -76,7 +82,10 @@ class Comparison:
         self._copies, self._rows = self._store("copy", (f"{select} WHERE {one}" for one in self._ranges))
 
     def _divide(self) -> list[str]:
-        """Return a condition for each connection that selects a range of the key; only one for a small or other key."""
+        """Return conditions that divide the rows between the connections, by ranges of the key's first column.
+
+        There is only one condition if the table has no key, if that column is no integer, or if its range is small.
+        """
         if not self.key or self.key[0].type not in _INTEGERS:
             return self._ranges
         first = self.key[0].quoted_name
@@ -123,7 +132,8 @@ class Comparison:
         self._old, self._old_rows = self._store("old", changed)
         updated = (f"{new} {some} o STRAIGHT_JOIN {table} n {on_key}" for some in self._old)
         self._new, self._new_rows = self._store("new", updated)
-        # Only new keys need an index of the old ones, and the counts tell whether there are any.
+        # The table has more rows than the unchanged and the updated ones, so some have a new key. Finding those needs
+        # an index of the old keys, which is built only in this case.
         if rows != self._rows - self._old_rows + self._new_rows:
             key = _listed("", self.key)
             empty = f"SELECT {key} FROM {self._copies[0]} LIMIT 0"
@@ -144,8 +154,9 @@ class Comparison:
         return ", ".join(quote_name(str(column)) + (f"({length})" if length else "") for column, length in parts)
 
     def _compare_by_values(self) -> None:
-        """Compare a table without a key, by digests of whole rows. Keep all copies of each row whose number has
-        changed.
+        """Compare a table without a key, by digests of whole rows.
+
+        Equal rows cannot be told apart. So if their number has changed, keep all of them, both the old and the new.
         """
         digest = _digest(self._plain)
         (copy,) = self._copies
@@ -164,6 +175,7 @@ class Comparison:
         for rows in (*self._old, *self._new):
             if self._sessions.run(f"SELECT 1 FROM {rows} LIMIT 1"):
                 self._log_rows(rows)
+        # The table itself is among the old rows if no copy was made, and must stay.
         self._sessions.drop({*self._old, *self._new, self._logged} - {self._table})
         positions = {column.name.lower(): at for at, column in enumerate(self._definition.columns)}
         # A key on an expression has '' among its columns, and is left out.
@@ -185,7 +197,7 @@ class Comparison:
         # The table has a stored generated column, which the INSERT computes again.
         is_computed = self._stored != self._plain
         sessions.run(f"TRUNCATE TABLE {self._logged}")
-        if is_computed:  # in the zone that its writer most likely had
+        if is_computed:  # compute it in the time zone that its writer most likely had
             sessions.run("SET SESSION time_zone = @@GLOBAL.time_zone")
         sessions.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._original.server_id)
         sessions.run(EXACT_SESSION)
@@ -216,7 +228,8 @@ def _is_same(column: TableColumn) -> str:
     """Return the condition that a column has exactly the same value in the rows ``o`` and ``n``."""
     same = f"{_exact('o', column)} <=> {_exact('n', column)}"
     name = column.quoted_name
-    return f"{same} AND o.{name} <=> n.{name}" if column.type == "json" else same  # a date prints like a string
+    # In JSON, a date and a string can have the same text. Comparing the documents too tells them apart.
+    return f"{same} AND o.{name} <=> n.{name}" if column.type == "json" else same
 
 
 def _digest(columns: Sequence[TableColumn]) -> str:

@@ -28,6 +28,7 @@ def trigger_definer(statement: Statement) -> Account | None:
         tokens = tokens_of(statement.text, statement)
         if tokens.skip("CREATE") and tokens.find("DEFINER") and tokens.skip("="):
             account = read_account(tokens)
+            # Views, routines and events have definers too.
             return account if tokens.token == "TRIGGER" else None
     return None
 
@@ -42,7 +43,9 @@ def standing_in(spare: DbaSession, definers: Collection[Account], databases: Col
     _drop_stand_ins(spare)  # of a run that was killed
     try:
         for user, host in sorted(definers):
-            if user in ("", spare.login.user):  # the server might choose it for this command's next login
+            # The server might match this command's next login to an anonymous stand-in, or to one with the same user
+            # name. That login would fail, because stand-ins are locked.
+            if user in ("", spare.login.user):
                 continue
             account = f"{quote(user)}@{quote(host)}"
             password = quote(f"{secrets.token_hex(14)}-Aa1")  # the suffix satisfies a password policy

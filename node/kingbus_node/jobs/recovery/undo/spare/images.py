@@ -44,7 +44,7 @@ class LoggedRows:
                 raise CannotUndoError(f"{name} has a row of more than {MAX_EVENT_BYTES >> 20} MiB", Obstacle.TOO_LARGE)
             if event.type == EventType.TABLE_MAP:
                 table = _renamed(data[DEFINITION_AT:], name, self._flavor)
-            elif table is not None:
+            elif table is not None:  # a row event, which always follows its table map
                 run = read_run(table, data, self._flavor)
                 count -= run.rows
                 yield run

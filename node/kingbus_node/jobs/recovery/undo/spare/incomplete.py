@@ -1,4 +1,7 @@
-"""Find the transactions of which the binlog has only a part. Functions raise ServerError."""
+"""Find the transactions of which the binlog has only a part. Functions raise ServerError.
+
+A spare server, on which a backup is restored, has to give the rest of their changes.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +38,13 @@ def find_incomplete(
     for original in reversed(mistake.originals):
         source.tick()
         transaction = original.transaction
+        # A removal is a DROP or a TRUNCATE.
         if with_cascades and transaction.removal is not None:
             has_lost_keys |= transaction.removal.drops
         # A refusal means that the transaction's events are not enough, as for DDL or the statement format. The undo
         # sets `compares_all` in a second attempt, if it needs the definition of a table before a later migration.
         if transaction.refusal is not None or (compares_all and original.parts):
+            # A name with None in it stands for a whole database. Its tables are found later, from the backup.
             found[original] = [name for name in transaction.tables if None not in name]
             continue
         lacking = _tables_with_partial_rows(source, original, columns)
@@ -51,6 +56,7 @@ def find_incomplete(
 def _read_cascading_keys(source: DbaSession, mistake: Mistake) -> list[ForeignKey]:
     """Return the foreign keys of the changed tables, selected or not, that pass deletes or updates on."""
     names = {*mistake.other_tables, *(part.table for part in mistake.parts)}
+    # No row event was read, as when the mistake is only DDL or is in statement format.
     if not names:
         return []
     keys = read_foreign_keys(source, names, may_list=source.grants.has("PROCESS"))
@@ -58,7 +64,10 @@ def _read_cascading_keys(source: DbaSession, mistake: Mistake) -> list[ForeignKe
 
 
 def _tables_with_partial_rows(source: DbaSession, original: OriginalTransaction, columns: _Columns) -> set[TableName]:
-    """Return the tables of which a transaction has logged only some columns, as with binlog_row_image = MINIMAL."""
+    """Return the tables of which a transaction has logged only some columns, as with binlog_row_image = MINIMAL.
+
+    MariaDB may leave generated columns out even with FULL, so there only other `absent` columns count.
+    """
     return {
         mapped.map.name
         for mapped in original.transaction.maps
@@ -83,7 +92,9 @@ def _may_cascade(
     """Return whether one of the cascading `keys` may have changed rows that a transaction's events do not show."""
     if not keys:
         return False
-    if any(any(_keys_to(name, keys)) for name in original.other_tables):  # --table may name only the child
+    # The transaction has changed a parent that --table leaves out, so its rows were not kept and cannot be examined. It
+    # may have cascaded to a selected child.
+    if any(any(_keys_to(name, keys)) for name in original.other_tables):
         return True
     for run in mistake.runs(original):
         if not run.hides_cascades:  # foreign_key_checks was off, or MySQL has logged the cascades as row events

@@ -76,7 +76,8 @@ def ordered_changes(
                 _enter(db, difference, side, table, [image for run in some for image in run.after or ()])
         if table is None:  # no row differs
             return
-        # Without a key, the difference has all copies of a row whose number of copies has changed.
+        # Without a key, the difference has all copies of a row whose number of copies has changed. Those that are on
+        # both sides cancel out.
         if not difference.key and difference.new_rows:
             db.execute(_CANCEL)
         db.executescript(_FIND_WAITS)
@@ -95,20 +96,27 @@ def _read_changes(db: sqlite3.Connection, table: MappedTable, tick: Callable[[],
 
 
 def ordered_rows(difference: Difference, old: RowRun, new: RowRun, tick: Callable[[], None]) -> Iterator[RowRun]:
-    """Yield what `ordered_changes` would, for rows in memory. Few rows take much less time without a database."""
+    """Yield what `ordered_changes` would, for rows in memory. Few rows take much less time without a database.
+
+    `old` and `new` have the rows as inserts. `difference.other_keys` are the table's further unique keys.
+    """
     table = old.table
     before = list(old.after or ())
     after = list(new.after or ())
     if difference.key:
+        # A row that is on both sides was changed and changed back. Without a key, `ordered_changes` cancels equal rows
+        # by their number instead.
         changed_back = set(before).intersection(after)
         before = [image for image in before if image not in changed_back]
         after = [image for image in after if image not in changed_back]
+    # There are only deletes, as after ON DELETE CASCADE.
     if not after:
         yield from _ordered_deletes(difference, table, before)
     elif before and difference.key and not difference.other_keys:
         # With only one unique key, no update can take a value from another.
         yield from _ordered_by_key(difference, table, before, after)
     else:
+        # The table has no key or has further unique keys, or there are only inserts. These take the general way.
         counted = difference._replace(old_rows=len(before), new_rows=len(after))
         old_runs = [RowRun(table, None, before)] if before else []
         yield from ordered_changes(counted, old_runs, [RowRun(table, None, after)], tick)
@@ -169,6 +177,7 @@ def _keys(table: MappedTable, columns: ImageColumns, positions: Sequence[int]) -
     for position in positions:
         values = [value or b"" for value in columns.values(position)]
         if table.map.columns[position].type in INTEGERS:
+            # An image has an integer with its lowest byte first.
             parts.append([value[::-1] for value in values])
         else:
             parts.append([value.hex().encode() + b"," for value in values])
@@ -176,7 +185,11 @@ def _keys(table: MappedTable, columns: ImageColumns, positions: Sequence[int]) -
 
 
 def _loose_values(table: MappedTable, columns: ImageColumns, position: int) -> list[bytes | None]:
-    """Return values as most collations see them. A wait that this misses shows as a conflict."""
+    """Return a column's values as most collations compare them: without letter case and trailing spaces.
+
+    If the real collation takes further values for equal, two updates may get the wrong order. The undo then reports a
+    conflict on that key.
+    """
     values = columns.values(position)
     if not table.map.columns[position].prefix:  # only a string has a prefix with its length
         return values

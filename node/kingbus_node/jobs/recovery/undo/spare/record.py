@@ -1,4 +1,7 @@
-"""The record of the differences that a spare server has. It is written last, and goes with the server's next load."""
+"""The record of the differences that a spare server has.
+
+It is written last, so it exists only after a complete comparison. It is dropped before the server is loaded again.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +76,7 @@ class SpareRecord:
 
     archive: str
     events: Sequence[str]  # each GTID event in hex, since names can recur: alone, and with each incomplete table
-    patterns: Sequence[str]  # of --table
+    patterns: Sequence[str]  # the options that have selected tables; empty if all were compared
     file: str
     differences: Sequence[Difference]
     lost: Sequence[StoredTable]

@@ -1,4 +1,8 @@
-"""Restore the affected tables on the spare server, and compare them before and after each incomplete transaction."""
+"""Restore the affected tables on the spare server, and compare them before and after each incomplete transaction.
+
+A transaction is incomplete if the binlog lacks some of its row changes. The backup is a dump, of which single tables
+can be loaded, or a clone, which is a copy of a whole server's data files.
+"""
 
 from __future__ import annotations
 
@@ -125,7 +129,10 @@ class SpareRestore(ABC):
             run_while_read_only(spare, FORGET_RECORD)
 
             def at_target() -> None:
-                if isinstance(plan.dump, StoredClone):  # whose definitions only the restored server can show
+                # For a dump, `_select` has found the tables before the load. A clone has no CREATE statements, so the
+                # tables can only be found now, from the restored server.
+                if isinstance(plan.dump, StoredClone):
+                    # `plan.start.at` is set if the replay goes by binlog position instead of by GTIDs.
                     at = plan.start.at and file_position(first.state)
                     start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
                     self._find_tables(last, read_definitions(spare), start)
@@ -136,6 +143,7 @@ class SpareRestore(ABC):
             definers = self._affected.definers if loaded else ()  # a whole server has its own accounts
             with standing_in(spare, definers, {str(name.database) for name in loaded}):
                 notes = into.run(plan, self._serve, self._listen, self._directory, at_target)
+        # The transactions reach tables that --table or --keep-table leaves out.
         if others := list_some(list(map(str, self._affected.left_out()))):
             notes.append(f"The transactions may also have changed {others}. Your options leave those changes out.")
         return notes
@@ -154,7 +162,10 @@ class SpareRestore(ABC):
         follow_schema(self._affected.schema, last, definitions, start, (), self._spare.tick, self._affected.watch)
 
     def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
-        """Return the tables to restore, or None if it has to be the whole server."""
+        """Return the tables to restore, or None if it has to be the whole server.
+
+        The restore calls this once it has chosen a dump. Raises NothingToCompareError if no selected table is affected.
+        """
         self._find_tables(last, definitions, start)
         if not (tables := self._all_tables()):
             raise NothingToCompareError
@@ -188,14 +199,18 @@ class SpareRestore(ABC):
         """Set up a comparison of each table, just before a transaction. Keep the definitions that it will remove."""
         comparisons = []
         for name, table in tables.items():
-            if table.kind != "BASE TABLE":  # another engine is refused only if its rows differ
+            # A sequence or a system-versioned table is refused at once. A table of another engine than InnoDB is
+            # refused later, and only if its rows differ.
+            if table.kind != "BASE TABLE":
                 check_kind(original, name, table)
             comparison = Comparison(sessions, next(self._numbers), original, name, table)
-            # With a key, other rows than the source's would show as conflicts.
+            # With LIMIT or RAND(), the spare may change other rows than the source did. In a table with a key, the undo
+            # would report those as conflicts. Without a key, it could not notice.
             if original in self._affected.depends_on_order and not comparison.key:
                 reason = f"has LIMIT or RAND() in statement format, and no key of {name} tells which rows that chose"
                 raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
             comparisons.append(comparison)
+        # The transaction is a DROP or a TRUNCATE.
         if original.transaction.removal is not None:
             self.lost += map(StoredTable.of, read_lost_tables(self._spare, original, tables))
         return comparisons
@@ -209,6 +224,7 @@ class OneByOneRestore(SpareRestore):
 
     def _compare(self, sessions: ComparisonSessions, replay: _Replay) -> list[Comparison]:
         comparisons = []
+        # A transaction that reaches no selected table needs no comparison.
         for original in filter(self._affected.tables, self._originals):
             if original is not self._originals[0]:  # the restore itself has stopped just before the first transaction
                 replay(original, before=True)
@@ -221,6 +237,7 @@ class OneByOneRestore(SpareRestore):
         """Compare the tables of one transaction, on a server that is just before it."""
         self._spare.observer.step(f"Find the rows that {original.name} has changed")
         removal = original.transaction.removal
+        # A removal is a DROP or a TRUNCATE. If it names partitions, the table keeps its other rows.
         is_emptied = removal is not None and not removal.partitions
         # If the last transaction removes all rows, it need not run: the tables themselves are the difference.
         in_place = is_emptied and original is self._originals[-1]

@@ -1,6 +1,8 @@
 """A series of transactions whose binlog lacks only cascades, and all row events from its first to its last.
 
 The spare compares the tables once for the whole series, and `tracing` divides that difference between the transactions.
+
+The spare is the server on which a backup is restored, to get the rows that the binlog lacks.
 """
 
 from __future__ import annotations
@@ -71,11 +73,13 @@ class Series:
             reader.add(next(single_events(chunks)))  # the FORMAT_DESCRIPTION
         for run in log.read_from(self.start, self.committed):
             if isinstance(run, Gap):
+                # A temporary gap, such as a failed download, may be gone at the next attempt.
                 advice = "Run the command again" if run.is_temporary else ""
                 problem = "cannot read the binlogs between the transactions"
                 raise OperationError(problem, cause=run.reason, advice=advice)
             with suppress(IncompleteError):  # a gap follows
                 for event in single_events(run.chunks):
+                    # A transaction begins. An event that is not bytes is too large for memory, and no GTID event.
                     if isinstance(event, bytes) and event[4] in GTID_EVENTS:
                         reader.current = event_digest(event)
                         reader.transactions.clear()
@@ -92,7 +96,10 @@ def event_digest(event: bytes) -> str:
 
 
 def read_references(spare: DbaSession, children: Mapping[TableName, TableDefinition]) -> Iterator[Reference]:
-    """Yield the keys that cascade to some tables. A parent that was not restored has not cascaded."""
+    """Yield the foreign keys that cascade to the tables `children`.
+
+    A key whose parent the spare lacks is left out, because that parent cannot have cascaded during the replay.
+    """
 
     def positions(table: TableDefinition, names: Sequence[str]) -> list[int]:
         return list(map([column.name.lower() for column in table.columns].index, names))
@@ -126,6 +133,7 @@ class _RowReader(TransactionReader):
         return table in self._wanted
 
     def _keep(self, transaction: Transaction, run: RowRun) -> None:
+        # The rows of a compared table are needed whole. Those of a mere parent only start cascades.
         if run.table.absent and run.table.map.name in self._compared:
             self._refuse(transaction, Obstacle.ROW_IMAGE, f"has logged only some columns of {run.table.map.name}")
         self._take(self.current, run)
@@ -133,7 +141,8 @@ class _RowReader(TransactionReader):
     def _add_xa(self, transaction: Transaction, statement: bytes) -> None:
         """Refuse an XA transaction that has changed a wanted table, or that was prepared before the series."""
         _, verb, xid = statement.split(b" ", 2)
-        # XA COMMIT has its own GTID. It is harmless only if its XA END was seen without a change to a wanted table.
+        # `transaction.tables` has only the wanted tables. XA COMMIT has its own GTID and no rows, so it is harmless
+        # only if its XA END was seen without a change to a wanted table.
         if transaction.tables or (verb == b"COMMIT" and xid not in self._unrelated_xa):
             self._refuse(transaction, Obstacle.XA, "is an XA transaction")
         if verb == b"END":
@@ -141,10 +150,9 @@ class _RowReader(TransactionReader):
 
     @staticmethod
     def _refuse(transaction: Transaction, obstacle: Obstacle, reason: str) -> None:
-        """Raise NotTraceableError, unless the obstacle is a statement, or a ROLLBACK before any change to a wanted
-        table.
-        """
+        """Raise NotTraceableError for an obstacle in a transaction, unless it cannot affect the wanted tables."""
+        # This obstacle is a logged ROLLBACK. It is harmless before any change to a wanted table.
         is_unrelated = obstacle is Obstacle.NON_TRANSACTIONAL and not transaction.tables
-        # `AffectedTableFinder` has already judged the statements.
+        # `AffectedTableFinder` has already refused the DDL and the other statements that can reach a wanted table.
         if obstacle not in (Obstacle.STATEMENT, Obstacle.DDL) and not is_unrelated:
             raise NotTraceableError(str(transaction.cannot_undo(obstacle, reason)))

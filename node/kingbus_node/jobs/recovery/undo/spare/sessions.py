@@ -47,17 +47,20 @@ class ComparisonSessions:
         self.session.run(f"CREATE DATABASE {SCHEMA}")
 
     def _connect(self) -> DbaSession:
-        """Open a further session, which logs nothing and has no time limits. Its named lock lets `end_comparison` find
-        it.
+        """Open a further session, which logs nothing and has no time limits.
+
+        It holds a named lock, by which `end_comparison` finds it.
         """
         spare = self._spare
         lock = _LOCKS[len(self._sessions)]
         session = DbaSession(spare.login, spare.address, job=spare.job)
         self._sessions.append(session)
+        # The result is a needed setting, such as binlog_format = ROW, that the account may not make.
         if denied := log_whole_rows(session):
             raise OperationError(f"{spare.login.user} may not set {denied} on {spare.address}", Reason.PRIVILEGES)
         session.connection.set_timeout(_TIMEOUT)
         if session.dialect.is_mariadb:
+            # MariaDB also tests CHECK constraints in the work tables, and old rows need not satisfy them.
             unlimited = "max_statement_time = 0, check_constraint_checks = 0"
         else:
             unlimited = "max_execution_time = 0"
@@ -88,6 +91,7 @@ class ComparisonSessions:
             while wait(futures, _TICK).not_done:
                 self._spare.tick()
         except BaseException:
+            # The user has interrupted the command, or the server is lost. Stop the statements and their threads.
             end_comparison(self._spare)
             for session in self._sessions:
                 session.connection.interrupt()
@@ -103,7 +107,7 @@ class ComparisonSessions:
         """Keep the rows of each query in a new table without indexes, and return their number."""
         try:  # MyISAM writes each row only once
             self.run_all([f"CREATE TABLE {table} ENGINE = MyISAM {select}" for table, select in selects.items()])
-        except QueryError:  # it is turned off, or lacks a type
+        except QueryError:  # the server has disabled MyISAM, or that does not support a column's type
             self.drop(selects)
             self.run_all([f"CREATE TABLE {table} ENGINE = InnoDB {select}" for table, select in selects.items()])
         return self.count(selects)
@@ -112,8 +116,10 @@ class ComparisonSessions:
         self.run(f"DROP TABLE IF EXISTS {', '.join(tables)}")
 
     def log(self, statement: str, server_id: int) -> None:
-        """Run a statement with the binlog on, but not under the server's own name: that marks a user's writes, which no
-        later load may delete. `server_id`: of a source.
+        """Run a statement with the binlog on, under a GTID that is not the spare server's own.
+
+        Its own GTIDs mark a user's writes, which no later load may delete. On MariaDB, this uses a server_id that is
+        already in the spare's position, or if that is empty, the `server_id` of a source.
         """
         session = self.session
         if session.dialect.is_mariadb:  # a MariaDB GTID names its writer by server_id, and a MySQL GTID by a UUID

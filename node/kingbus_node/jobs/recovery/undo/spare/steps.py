@@ -2,6 +2,9 @@
 
 A difference is the rows of one table that differ before and after a transaction. It stands in for the row events that
 the binlog lacks. The spare keeps a record of its differences, so a second run finds them there and restores nothing.
+
+The spare server is the empty server of --spare, on which a backup is restored. A series is many transactions whose
+tables are compared only once. That is possible if the binlog lacks only their cascades.
 """
 
 from __future__ import annotations
@@ -120,6 +123,7 @@ class _SpareWork:
         if record.series is None:  # the earlier run has compared the transactions one by one
             return set(self._events()) <= set(record.events)
         digests = {event_digest(original.event) for original in self.incomplete}
+        # The earlier series must have all these transactions, and this run must need no more than their cascades.
         return digests <= record.series.members.keys() and not _series_obstacle(self.incomplete)
 
     def _events(self) -> list[str]:
@@ -135,6 +139,8 @@ class _SpareWork:
         notes = restore.run()
         record = SpareRecord(
             archive=str(self.context.archive_name),
+            # A series names its own transactions. Without `events`, an older release does not mistake its record for
+            # one that it can use.
             events=self._events() if restore.series is None else (),
             patterns=self.patterns,
             file=restore.file,
@@ -166,14 +172,18 @@ def complete_from_spare(
     assert server is not None
     # The undo sets `compares_all` in a second attempt, if it needs a table's definition before a later migration.
     incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, compares_all=compares_all)
+    # The binlog has all the changes, so the spare server is not needed.
     if not incomplete:
         return
     _check_transactions(source, incomplete)
     selection.follow_cascades(incomplete)
-    if not str(request.choice):  # --type or a choice of columns may leave out any table
+    # With --type, --column or --keep-column, a table may turn out to have no chosen change. It must not cause a refusal
+    # then, so the tables are checked only after the restore.
+    if not str(request.choice):
         _check_tables(source, log, incomplete)
     if context.dry_run:
         context.observer.note(f"A dry run leaves the source alone, but does its work on {server.address}.")
+    # The login of --spare-defaults-file is tried first, and then the source's.
     logins = [Login.read(server.defaults_file)] if server.defaults_file else []
     logins.append(context.login)
     context = replace(context, observer=_WithoutDryRun(context.observer), archive_name=log.archive.parts[-1].name)
@@ -186,7 +196,9 @@ def complete_from_spare(
         spare.lock()
         try:
             _SpareWork(context, server, spare, log, mistake, incomplete, selection.key, directory).complete_mistake()
-        except NothingToCompareError:  # the logged rows are enough after all
+        except NothingToCompareError:
+            # By the schema of their time, the transactions have no unlogged change in a selected table. So keep all
+            # their row events, and withdraw their refusals.
             for original in incomplete:
                 mistake.drop_events(original, tables=())
 
@@ -195,6 +207,7 @@ def _series_obstacle(incomplete: _Incomplete) -> str:
     """Return why the transactions' own events rule a `Series` out, or ''."""
     for original, tables in incomplete.items():
         if original.transaction.refusal is not None:
+            # The transaction is DDL or in statement format, or its rows cannot be used for another reason.
             return str(original.transaction.refusal)
         if tables:
             return f"the binlog lacks old values or the old definition of {min(tables)} for {original.name}"
@@ -218,7 +231,8 @@ def _check_transactions(source: DbaSession, incomplete: _Incomplete) -> None:
         # A spare helps with missing rows and with a DROP or a TRUNCATE, but not with other DDL.
         if transaction.refusal is not None and not spare_helps(transaction):
             raise transaction.refusal
-        if transaction.is_prepared:  # its rows change only with a later transaction
+        # The spare would show no difference after an XA PREPARE, whose rows change only with the later XA COMMIT.
+        if transaction.is_prepared:
             raise transaction.cannot_undo(Obstacle.XA, "is an XA transaction of which the binlog has only a part")
     _check_count(incomplete, _series_obstacle(incomplete))
     check_own_writes(source, incomplete)
@@ -227,6 +241,7 @@ def _check_transactions(source: DbaSession, incomplete: _Incomplete) -> None:
 def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[OriginalTransaction]) -> None:
     """Refuse before the restore if a table that the transactions name can no longer take their rows."""
     named = {name: original for original in reversed([*incomplete]) for name in original.transaction.tables}
+    # A table that does not exist now may be one that the mistake has dropped, and is judged later.
     present = {name: table for name in named if (table := read_table(source, name))}
     for name, table in present.items():
         check_kind(named[name], name, table)
@@ -317,6 +332,7 @@ def _trace_series(
             differences = [record.differences[at] for at in series.members[digest]]
             mistake.drop_events(original, {one.table for one in differences})
             for one in differences:
+                # There are none if no row of the table has changed during the whole series.
                 if rows := tracer.rows(digest, one.table):
                     for run in ordered_rows(one, *rows, spare.tick):
                         mistake.add_difference(original, run, one.columns)
@@ -337,6 +353,7 @@ def _read_differences(
                 if difference.transaction in named:
                     mistake.add_difference(named[difference.transaction], run, difference.columns)
     for stored in record.lost:
+        # The record may be from an earlier run that had more transactions, or selected more tables.
         if stored.transaction in named and mistake.matches(stored.name, named[stored.transaction]):
             mistake.lost.append(stored.lost_by(named[stored.transaction]))
     _warn_of_missing_tables(spare.observer, mistake, originals)

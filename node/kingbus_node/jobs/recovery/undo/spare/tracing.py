@@ -7,6 +7,9 @@
    a collation makes a child refer to its parent.
 
 The rows are in a temporary SQLite database. There is no other I/O.
+
+A series is many transactions whose binlog lacks only the changes of cascades. The spare server has replayed them on a
+backup. Its difference is the rows of each compared table that differ before the first and after the last.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ class Tracer:
     def apply(self, transaction: str, run: RowRun) -> None:
         """Apply the row changes of one event and their cascades. A parent that is not compared only cascades."""
         name = run.table.map.name
+        # This is None for a parent that is not compared. An insert has no row `before`, and a delete has none `after`.
         table = self._tables.get(name)
         if table is None and run.before is None:  # an insert does not cascade
             return
@@ -116,7 +120,10 @@ class Tracer:
             self._db.execute(f"CREATE INDEX by_{role} ON versions ({role}, tab)")
 
     def rows(self, transaction: str, name: TableName) -> tuple[RowRun, RowRun] | None:
-        """Return the rows that a transaction has removed and added, as inserts. None if the table has no changes."""
+        """Return the rows that a transaction has removed and added, both as inserts.
+
+        A version that it has both written and removed is left out. Return None if no transaction has changed the table.
+        """
         table = self._tables[name]
         select = "SELECT image FROM versions JOIN images USING (id) WHERE tab = ? AND writer IS NOT remover"
         old, new = (
@@ -144,10 +151,14 @@ class Tracer:
     def _change_child(
         self, transaction: str, reference: Reference, rule: str, image: bytes, new_parent: _Row | None
     ) -> None:
-        """Follow a rule for a child whose old version has been removed: leave it deleted, or write its new version."""
+        """Follow a rule for a child whose old version has been removed: leave it deleted, or write its new version.
+
+        `new_parent` is the parent row after an update, or None if it was deleted. `rule` is CASCADE or SET NULL.
+        """
         table = self._tables[reference.child]
         assert table.mapped is not None
         if new_parent is None and rule == "CASCADE":
+            # The deleted child may be a parent too.
             if self._references_to[reference.child]:
                 self._cascade(transaction, reference.child, table.mapped.values(image), None)
             return
@@ -166,7 +177,9 @@ class Tracer:
         query = "SELECT id FROM versions WHERE tab = ? AND key = ? AND remover IS NULL LIMIT 1"
         if found := self._db.execute(query, (table.number, _digest(row, table.key))).fetchone():
             return int(found[0])
-        self._expect(table, row)  # the difference lacks it, so it must get these values back
+        # The row is not in the difference, so it is the same before and after the series. It must therefore get these
+        # values back.
+        self._expect(table, row)
         return self._write(table, row, _BEFORE)
 
     def _write(self, table: _TracedTable, row: _Row, writer: str) -> int:
