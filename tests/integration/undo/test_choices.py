@@ -163,6 +163,21 @@ def test_rows_of_triggers_are_undone_with_the_statement_that_fired_them(site):
     assert values(site) == [(1, 1, 1), (2, 2, 2), (3, 3, 3)]
 
 
+def test_rows_of_triggers_are_undone_with_an_update_that_changed_nothing(site):
+    site.run(AUDITED)
+    names = site.mistake(
+        "BEGIN; INSERT INTO audit (what) VALUES ('direct'); UPDATE t SET a = a WHERE id = 1; "
+        "INSERT INTO t VALUES (4, 4, 4); COMMIT"
+    )
+    for options, rows, left in (
+        (["--table=d.t", "--type=insert"], 2, ["direct", "update"]),
+        (["--table=d.t"], 1, ["direct"]),
+        ([], 1, []),
+    ):
+        result = site.undo(*names, *options)
+        assert (result["rows"], audit(site)) == (rows, left)
+
+
 def test_rows_of_triggers_do_not_widen_a_search(site):
     site.run(AUDITED)
     since = f"--time=@{now(site)}"

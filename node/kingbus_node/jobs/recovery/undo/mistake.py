@@ -413,7 +413,9 @@ class Mistake(TransactionReader):
     def _end_statement(self) -> None:
         """Note the shape of the statement that has ended, and in each of its parts the row before which it ends."""
         changes = tuple((table, kind) for table, kinds in self._mapped.values() for kind in sorted(kinds))
-        shape = self._add_shape(StatementShape(changes))
+        # The first table map is that of the statement's own table. There is none at the end of a transaction.
+        target, target_kinds = next(iter(self._mapped.values()), (None, None))
+        shape = self._add_shape(StatementShape(changes, unchanged_target=None if target_kinds else target))
         self._mapped.clear()
         for table, _ in changes:
             # A table has no part if it is not selected, or if its rows were not kept because of a refusal.

@@ -23,10 +23,12 @@ class StatementShape(NamedTuple):
 
     changes: tuple[TableKind, ...]  # in the order of its table maps
     is_text: bool = False  # it was logged in statement format, so the tables of its triggers are missing
+    unchanged_target: TableName | None = None  # the statement's own table, if it has changed rows only in others
 
     def __str__(self) -> str:
         """Return the text whose digest savepoints store."""
-        return ",".join(sorted(f"{table} {kind}" for table, kind in self.changes))
+        text = ",".join(sorted(f"{table} {kind}" for table, kind in self.changes))
+        return text if self.unchanged_target is None else f"{text} through {self.unchanged_target}"
 
 
 @dataclass(slots=True, eq=False)

@@ -178,6 +178,8 @@ class Selection:
 
     def _select(self, shape: StatementShape, original: OriginalTransaction) -> frozenset[TableKind]:
         """Return the selected changes of a statement: those of the named tables and types, and their effects."""
+        if self._is_work_of_named_triggers(shape):
+            return frozenset(shape.changes if not self._kinds or ChangeKind.UPDATE in self._kinds else ())
         selected: set[TableKind] = set()
         tables = list(dict.fromkeys(table for table, _ in shape.changes))
         for number, table in enumerate(tables):
@@ -197,6 +199,20 @@ class Selection:
                     selected |= self._select_effects(shape, original, effects, is_cause_whole=named == own)
                 break
         return frozenset(selected)
+
+    def _is_work_of_named_triggers(self, shape: StatementShape) -> bool:
+        """Return whether a statement has left a named table as it was, and has only fired that table's triggers.
+
+        An UPDATE does that if it sets the values that a row already has. The binlog does not show the type of such a
+        statement, so it counts as an update.
+        """
+        target = shape.unchanged_target
+        if target is None or not self._is_named(target):
+            return False
+        _, first_kind = shape.changes[0]
+        if self._kinds and first_kind is ChangeKind.DELETE:  # it may be a DELETE from several tables instead
+            return False
+        return self._has_triggers(target)
 
     def _of_named_types(self, changes: set[TableKind]) -> set[TableKind]:
         return {(table, kind) for table, kind in changes if not self._kinds or kind in self._kinds}
