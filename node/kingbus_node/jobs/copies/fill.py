@@ -52,8 +52,8 @@ class Phase(StrEnum):
     REPLAYING = auto()  # the server may have applied binlogs since, through a replication channel
 
 
-class _EarlierLoad(Enum):
-    """The state in which an earlier run has left its load of one dump."""
+class _RecordedLoad(Enum):
+    """How far an earlier run has come with one dump, according to the journal on the server."""
 
     NONE = auto()  # it has not begun to load this dump, or has finished with it
     PARTIAL = auto()  # it has emptied the server, and has loaded a part of the dump at most
@@ -182,13 +182,13 @@ def replace_data(
 
 def has_whole_load(session: DbaSession, dump: SqlDump, *, accept_differences: bool) -> bool:
     """Return whether `replace_data` keeps what an earlier run has loaded. Raises OperationError and ServerError."""
-    match _read_earlier_load(session, dump):
-        case _EarlierLoad.WHOLE:  # only a comparison can tell that nothing has changed it since
+    match _read_recorded_load(session, dump):
+        case _RecordedLoad.WHOLE:  # only a comparison can tell that nothing has changed it since
             fingerprints, _ = _read_fingerprints(dump, accept_differences=accept_differences)
             return fingerprints is not None
-        case _EarlierLoad.DIFFERS:
+        case _RecordedLoad.DIFFERS:
             return accept_differences
-        case _EarlierLoad.NONE | _EarlierLoad.PARTIAL:
+        case _RecordedLoad.NONE | _RecordedLoad.PARTIAL:
             return False
 
 
@@ -196,7 +196,7 @@ def has_partial_load(session: DbaSession, dump: SqlDump) -> bool:
     """Return whether an earlier run has emptied the server for this dump, and has not finished loading it. Raises
     OperationError and ServerError.
     """
-    return _read_earlier_load(session, dump) is _EarlierLoad.PARTIAL
+    return _read_recorded_load(session, dump) is _RecordedLoad.PARTIAL
 
 
 def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
@@ -210,19 +210,19 @@ def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
     return report.origin if is_loaded or is_interrupted else ""
 
 
-def _read_earlier_load(session: DbaSession, dump: SqlDump) -> _EarlierLoad:
+def _read_recorded_load(session: DbaSession, dump: SqlDump) -> _RecordedLoad:
     """Return how far an earlier run has come with this dump, according to the report in the server's journal."""
     report = FillReport.read(session)
     if report.origin != dump.name:
-        return _EarlierLoad.NONE
+        return _RecordedLoad.NONE
     if _is_partial(report):
-        return _EarlierLoad.PARTIAL
+        return _RecordedLoad.PARTIAL
     if report.gtids is None:  # the report is on a clone
-        return _EarlierLoad.NONE
+        return _RecordedLoad.NONE
     if report.proof is Proof.LOADED:
-        return _EarlierLoad.WHOLE
+        return _RecordedLoad.WHOLE
     # Any other proof means that the earlier run has finished with this load.
-    return _EarlierLoad.DIFFERS if report.proof is Proof.DIFFERS else _EarlierLoad.NONE
+    return _RecordedLoad.DIFFERS if report.proof is Proof.DIFFERS else _RecordedLoad.NONE
 
 
 def _is_partial(report: FillReport) -> bool:
