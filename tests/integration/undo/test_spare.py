@@ -166,12 +166,14 @@ def test_statement_through_a_view_restores_the_whole_server_and_reports_conflict
 def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
     site.begin(ITEMS.format("t"))
     unrepeatable = site.mistake(STATEMENT + "DELETE FROM t WHERE id = 1 AND SYSDATE() > 0")
+    very_long = site.mistake(STATEMENT + f"DELETE FROM t WHERE id = 2 AND HEX(UUID()) <> '{'x' * (1 << 20)}'")
     names = site.mistake(STATEMENT + "DELETE FROM t")
     silent = site.archived.pool.server(site.release, {"skip-log-bin": None})
     with site.unchanged():
         assert "is a live source" in site.with_spare(*names, code=1, server=site.source)["stderr"]
         assert "with --log-bin" in site.with_spare(*names, code=1, server=silent)["stderr"]
         assert "calls SYSDATE()" in site.with_spare(*unrepeatable, code=3)["stderr"]
+        assert "calls UUID()" in site.with_spare(*very_long, code=3)["stderr"]
     with mock.patch.object(site, "spare", site.archived.pool.server(site.release)):
         site.spare.sql("CREATE DATABASE mine", "CREATE TABLE mine.t (id INT PRIMARY KEY)")
         assert "Use an empty server" in site.with_spare(*names, code=1)["stderr"]

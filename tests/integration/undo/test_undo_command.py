@@ -22,6 +22,7 @@ from unit.cli.runner import kingbus
 from kingbus_node.cli.typed import TYPED
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.undo import plan, row_check
 
 IN_CI = ("mysql-8.4", "mariadb-10.11")
@@ -211,6 +212,16 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_mistake_is_undone_except_for_its_conflicts(site, name):
     CASES[name].check(site)
+
+
+def test_new_key_is_noticed_beside_a_statement_even_if_the_columns_are_not_known(site, monkeypatch):
+    monkeypatch.setattr(ColumnFilter, "positions", lambda *_: None)
+    later = (
+        "SET binlog_format = MIXED; BEGIN; UPDATE t SET s = 'z' WHERE id = 1; "
+        "UPDATE t SET id = 9 WHERE id = 2 AND LENGTH(UUID()); COMMIT"
+    )
+    kept = "UPDATE t SET s = 'z' WHERE id = 1; UPDATE t SET id = 9, n = 12 WHERE id = 2"
+    Case(TABLE, UPDATE, later, ("row_gone",), kept).check(site)
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -50,10 +50,11 @@ def may_have_new_keys(
         if isinstance(found, Gap):  # which may hide such an update
             return True
         if isinstance(found, Match) and found.name not in ignored:
-            # A change has a `statement` if it was logged in statement format, and `columns` if it has row events too.
+            # A change has a `statement` if it was logged in statement format. If it has row events too, it also has
+            # their `columns`, or a `note` that those are not known.
             # Row events match only if they may have changed one of the columns. But any UPDATE statement on the table
             # matches, so that counts only if `watch` has found an assignment in its text.
-            has_rows = any(change.statement is None or change.columns for change in found.changes)
+            has_rows = any(change.statement is None or change.columns or change.note for change in found.changes)
             if has_rows or found.name in assigning:
                 return True
     return False

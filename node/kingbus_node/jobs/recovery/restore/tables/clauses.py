@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -37,14 +38,17 @@ class SqlText:
 
     def mentions(self, *words: str) -> bool:
         """Return whether it has these keywords in a row. Text that was cut off may have any."""
-        if self.statement.truncated:
-            return True
+        return self.statement.truncated or self.shows(*words)
+
+    def shows(self, *words: str) -> bool:
+        """Return whether these keywords are in a row in the text that was read, which may be only its start."""
         if words[0] not in self.text.upper():  # much faster than reading all the tokens
             return False
-        tokens = self.tokens()
-        while tokens.has(words[0]):
-            if all(tokens.skip(word) for word in words):
-                return True
+        with suppress(NotUnderstoodError):  # at the place where the text was cut off
+            tokens = self.tokens()
+            while tokens.has(words[0]):
+                if all(tokens.skip(word) for word in words):
+                    return True
         return False
 
     @cached_property

@@ -151,14 +151,12 @@ class AffectedTableFinder:
         """Refuse a statement whose result a replay would not repeat. Note one whose result depends on the order of
         rows.
         """
-        # Only the start of a very long statement is read. `SqlText.mentions` would be true for every word then.
-        if statement.truncated:
-            return
         sql = SqlText(statement.text, statement)
-        if function := next((name for name in _UNREPEATABLE if sql.mentions(name, "(")), None):
+        if function := next((name for name in _UNREPEATABLE if sql.shows(name, "(")), None):
             reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
             raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
         # RAND() repeats its numbers, because the binlog has its seed. But the rows may get them in another order.
+        # A LIMIT comes last, so a statement that was too long to be read to its end counts as having one.
         if sql.mentions("LIMIT") or sql.mentions("RAND", "("):
             self.depends_on_order.add(original)
 
