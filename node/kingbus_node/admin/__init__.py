@@ -25,7 +25,8 @@ To add a problem to the status:
    ``tests/compatibility/data/problem-codes.txt``.
 2. Yield a ``StatusProblem`` from a check in `health`, or in `peers` if it compares the responses of several nodes.
    A check in `health` sees one node's status, with only that node's replicas. Give ``nodes`` for a problem of that
-   node. Build a command in its advice with ``suggest``.
+   node: those of several nodes are merged if their summary and cause are the same. Build a command in its advice with
+   ``suggest``. Call a new check from ``_problems``, whose order decides which problem becomes the summary.
 3. Only if the status lacks the fact that you need: add a field with a default to `api.cluster` or a type that it uses,
    fill it in `backend`, and describe it in `descriptions`.
 4. Add a case to ``tests/unit/admin/test_health.py``, and a line to ``CHANGELOG.md``.
