@@ -144,6 +144,8 @@ def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor
     again = setup(str(int(IPv4Address(f"{network}1"))))
     assert f"{network}1 and" in again.output
     assert "are the same machine" in again.output
+    no_host = CliRunner().invoke(main, ["setup", "--to", str(directory)], input=",\n")
+    assert "expected the hosts to add or to reinstall" in no_host.output
     later = setup(f"{network}2", f"{network}3")  # extends the same cluster, without prompts
     script = directory / "update.sh"
     assert f"\n{script}\n" in later.output

@@ -44,7 +44,7 @@ from kingbus_node.util.suggestions import suggest
 class SetupRequest:
     """The arguments of ``kingbus setup``. `port` is the one on which the nodes serve replicas.
 
-    `hosts` is empty, or names only existing hosts, to renew the scripts of a directory that already has hosts.
+    If the directory already has hosts, `hosts` names either only new ones, or only existing ones to reinstall them.
 
     `ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
     returns the result of `probe_source`.
@@ -132,13 +132,15 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
 
 
 def _check_host_list(request: SetupRequest, known: Sequence[str], *, is_adding: bool) -> None:
-    """Refuse a repeated host, a mix of new and `known` hosts, and a new cluster of no or two hosts."""
+    """Refuse an empty list, a repeated host, a mix of new and `known` hosts, and a new cluster of two hosts."""
     hosts = request.hosts
     if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
         more = f"; {request.directory} has files for {', '.join(known)}" if known else ""
         raise SetupError(f"expected each host once, and either only new hosts or only existing ones{more}")
     if not known and len(hosts) in (0, 2):
         raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
+    if not hosts:
+        raise SetupError(f"expected the hosts to add or to reinstall; {request.directory} has {', '.join(known)}")
 
 
 def _check_further_hosts(files: ClusterFiles, hosts: Sequence[str], shared: SharedSettings) -> list[str]:
