@@ -314,6 +314,23 @@ def test_no_message_has_a_command_as_text():
     assert not found, "build these commands with suggest(), and put them into a Message:\n" + "\n".join(found)
 
 
+NEED_PLAIN_TEXT = (
+    "kingbus_node/ingest/manager.py",  # for the node's log
+    "kingbus_node/serve/",  # for the error packets of the MySQL protocol
+)
+
+
+def test_no_command_is_put_into_an_f_string():
+    found = [
+        f"{path}:{node.lineno}"
+        for path, source in sources(r"\{suggest\(")
+        if not path.startswith(NEED_PLAIN_TEXT)
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.FormattedValue) and ast.unparse(node.value).startswith("suggest(")
+    ]
+    assert not found, "these commands would not be spelt for the reader. Put them into a Message:\n" + "\n".join(found)
+
+
 @pytest.mark.parametrize(
     ("code", "is_found"),
     [
