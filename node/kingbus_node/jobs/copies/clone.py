@@ -237,6 +237,7 @@ def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
     """Return why a restarted recipient is not just a clone of the backup, or ''. Raises ServerError."""
     position = read_position(recipient)
     name = recipient.address
+    # `at_least` and `at_most` are the donor's GTIDs when the backup began and when it ended.
     if not has_reached(position, backup.at_least):
         return f"{name} has restarted without the data of backup {backup.id}. See its error log"
     # A client has written since the restart, with a GTID or without. The GTIDs that a forced source switch has

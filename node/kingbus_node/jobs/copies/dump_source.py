@@ -32,7 +32,7 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
 
     With `by_position`, the source has no GTIDs and the copy goes by binlog position, so any gtid_mode will do.
     """
-    refuse_if_marked(server, address)
+    refuse_if_marked(server, address)  # it is drained, half loaded, not compared, or known to differ
     if server.dialect.has_gtid_mode and not by_position and (mode := read_variable(server, "gtid_mode")) != "ON":
         raise OperationError(
             f"{address} has gtid_mode={mode}, so a copy of it has no GTID position to replicate from. Use another "

@@ -38,7 +38,8 @@ def log_in(logins: Sequence[Login], server: Address, observer: Observer, option:
         try:
             return DbaSession(login, server, observer, job=job)
         except Refused as error:
-            # The next login is tried only if the server does not accept this user and password.
+            # The next login is tried only if the server does not accept this user and password. Another refusal,
+            # such as of a locked account or an expired password, is reported at once.
             if error.code not in UNKNOWN_LOGIN:
                 raise
             refusals.append(error)

@@ -134,6 +134,7 @@ class ReplicaBackups:
     def _history_problem(self, backup: Backup, state: LogState) -> str:
         """Return why the backup may not have the data that the source once had."""
         archive = state.metadata.archive
+        # The parts include the archives of earlier clusters that this one continues.
         archive_names = [part.name for part in archive.parts] if archive else []
         is_same_history = backup.archive in archive_names and backup.history == state.metadata.reset_file
         if not is_same_history or backup.at_most.flavor is not self._cluster.flavor:

@@ -331,6 +331,8 @@ class RejoinRun:
     def _has_gained_no_data(self, before: ExecutedSet, kept: ExecutedSet) -> bool:
         """Return whether all that the server has logged since it had the GTIDs `before` is errant, and changed no data.
         `kept` is the part of those that is not errant.
+
+        A FLUSH changes no data, and neither does the TRUNCATE that a restarted server logs for a MEMORY table.
         """
         server = self._server
         if not server.status.gtids.executed.covers(before) or not is_same(server.without_errant.executed, kept):

@@ -58,7 +58,8 @@ class LaterLog:
     """The log after the start of a mistake. Reading the savepoints of earlier undos lowers each part's `rows_left`.
 
     :ivar undone_by: the last transaction that has undone some of the mistake, or ''
-    :ivar dropped_keys: the tables that may have lost a foreign key, each with the transaction that has dropped it
+    :ivar dropped_keys: the tables that may have lost a foreign key, each with the transaction that has dropped it.
+        Such a key may have cascaded the mistake's deletes without logging them
     :ivar dropped_tables: tells which of the tables that the mistake has dropped are back
     """
 
@@ -197,6 +198,7 @@ class LaterLog:
         """Note whether a statement may have dropped a foreign key, and what it has done to the mistake's tables."""
         # DROP CONSTRAINT counts too, because it does not say which kind of constraint it drops.
         if _DROPS_KEY.search(statement.data):
+            # The words may also be in a string or a comment of DML, or of CREATE TABLE … SELECT, which drop no key.
             altered = (table for table, kinds in changed_tables(statement) if kinds == (ChangeKind.DDL,))
             self.dropped_keys |= dict.fromkeys(altered, name)
         for table, alter in altered_tables(statement, self._tables, self._fold).items():
