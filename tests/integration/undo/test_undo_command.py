@@ -118,6 +118,10 @@ class Case:
 
 CASES = {
     "every-type": Case(ALL_TYPES, EVERY_KIND),
+    "float-at-its-limit": Case(
+        "CREATE TABLE t (f FLOAT(12,4), n INT); CREATE TABLE k (f FLOAT(12,4) PRIMARY KEY, n INT)",
+        "INSERT INTO t VALUES (99999999, 1), (-99999999, 2), (0.1, 3); INSERT INTO k SELECT * FROM t",
+    ),  # which is stored as 1e8, beyond the range of the column
     "other-column-changed": Case(TABLE, UPDATE, "UPDATE t SET s = 'z' WHERE id = 2"),
     "row-changed-often": Case(
         TABLE, f"{UPDATE}; UPDATE t SET id = id + 1 ORDER BY id DESC; {UPDATE}; INSERT INTO t VALUES (1, 0, 'c'); "
@@ -234,7 +238,9 @@ def test_untraced_batches_of_single_rows_give_the_same_result(sites, release, na
     CASES[name].check(sites(release), "--batch-rows=1")
 
 
-@pytest.mark.parametrize("name", ["every-type", "row-changed-often", "stamped", "generated", "keyless"])
+@pytest.mark.parametrize(
+    "name", ["every-type", "row-changed-often", "stamped", "generated", "keyless", "float-at-its-limit"]
+)
 def test_account_of_a_managed_service_undoes_with_sql(site, name):
     CASES[name].check(site, user="managed")
 

@@ -44,6 +44,7 @@ class Field(NamedTuple):
     padded_to: int  # the bytes of a BINARY, UUID or INET value, whose trailing zeros an image leaves out
     is_searched: bool  # its forms have the whole value, so that `literal` can take them
     json: JsonFormat
+    largest: float | None = None  # the end of the declared range of a FLOAT(M,D) or a DOUBLE(M,D)
 
     @property
     def is_string(self) -> bool:
@@ -133,3 +134,12 @@ class Field(NamedTuple):
         if kind is _T.SET and int(form) >> 63:
             return str(int(form) - (1 << 64))
         return f"'{form}'" if kind in _TIMES else form
+
+    def equals(self, literal: str) -> str:
+        """Return the condition that the column has a value, which is not NULL."""
+        name = quote_name(self.name)
+        # Rounding can store a value just beyond the range of a FLOAT(M,D), such as 1e8 for 99999999 in FLOAT(12,4).
+        # A server finds no row if the column itself is compared with such a constant. The sum cannot use an index.
+        if self.largest is not None and abs(float(literal)) >= self.largest:
+            return f"{name} + 0e0 = {literal}"
+        return f"{name} = {literal}"

@@ -80,7 +80,7 @@ class RowLookup:
 
     def _equality(self, key: Forms) -> str:
         pairs = zip(self.key, key, strict=True)
-        return " AND ".join(f"{quote_name(field.name)} = {field.literal(form)}" for field, form in pairs)
+        return " AND ".join(field.equals(field.literal(form)) for field, form in pairs)
 
     def _scan_conditions(self, keys: Collection[Forms]) -> Iterator[str]:
         """Yield the conditions for a table without a key, which compare a digest of each whole row."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Self
@@ -161,4 +162,13 @@ def _field(position: int, column: TableColumn, mapped: MappedTable, json: JsonFo
     logged = replace(mapped.map.columns[position], unsigned=column.unsigned, members=())
     # Only a BINARY is padded with zeros, which a row image leaves out.
     padded_to = logged.width if column.charset == "binary" else 0
-    return Field(position, column.name, logged, column.charset, padded_to, is_searched, json)
+    return Field(position, column.name, logged, column.charset, padded_to, is_searched, json, _largest_float(column))
+
+
+def _largest_float(column: TableColumn) -> float | None:
+    """Return the largest value that a FLOAT(M,D) or a DOUBLE(M,D) is declared to hold; None for any other column."""
+    declared = re.match(r"(?:float|double)\((\d+),(\d+)\)", column.declaration)
+    if declared is None:
+        return None
+    digits, decimals = map(int, declared.groups())
+    return 10.0 ** (digits - decimals) - 10.0**-decimals

@@ -92,7 +92,7 @@ def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
             # `is_scan` means that the table has no key. A collation could then match a row that differs in case.
             conditions.append(f"CAST({name} AS BINARY) = {_string(field.string(data), 'binary')}")
         else:
-            conditions.append(f"{name} = {_literal(table, field, data)}")
+            conditions.append(field.equals(_literal(table, field, data)))
     return " AND ".join(conditions) + (" LIMIT 1" if table.lookup.is_scan else "")
 
 
