@@ -1,7 +1,8 @@
 """Drains a server with the DBA's login, for when the leader cannot do it.
 
 To drain a server is to mark and fence it before it stops, after a switchover if it is the source. The CLI calls this
-module if failover is off, if the leader is of a release that knows no drains, or if a request to it fails.
+module if failover is off, if the leader is of a release that knows no drains, or if the cluster does not respond
+or sends a 5xx status.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def follow_shared_files(path: Path, note: Callable[[str], object]) -> None:
     if (top := _cluster_directory(path)) is None:
         return
     with contextlib.suppress(ConfigError, OSError):  # `_watch` reports what is missing
-        # Only the directory's owner merges, who could not read the private files that another user would write.
+        # Only the directory's owner merges. Another user would write private files that the owner cannot read.
         if top.stat().st_uid == os.geteuid():
             _merge(path, top, note)
     threading.Thread(target=_watch, args=(path, top), name="shared-files", daemon=True).start()

@@ -60,7 +60,7 @@ class ClusterView:
 
     @property
     def client(self) -> AdminClient:
-        """The admin API. Only the filling of a server needs it, which the leader's automatic rewind must not do."""
+        """The admin API. Raises OperationError in the leader's automatic rewind, which has none."""
         if self.api is None:
             raise OperationError("Kingbus never fills a server by itself")
         return self.api

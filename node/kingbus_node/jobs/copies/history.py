@@ -123,7 +123,7 @@ def _before_last_common(logged: MariadbState, log: MariadbState) -> MariadbState
     if last is None:
         return None
     position = {domain: gtid for domain, gtid in logged.position().items() if domain != last.domain}
-    # Otherwise the position omits this domain, which is then read from its start.
+    # A domain with too few transactions stays out of the position, and is then read from its start.
     if last.sequence > _SAMPLE:
         position[last.domain] = last._replace(sequence=last.sequence - _SAMPLE)
     return MariadbState(position.values())

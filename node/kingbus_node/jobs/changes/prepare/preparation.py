@@ -184,7 +184,6 @@ class _Preparation:
                     "prepared"
                 )
         except (OperationError, AdminError) as error:
-            # The user has interrupted the command.
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
             # A missing or unrelated answer matters only if this cluster is known to read from the source.
@@ -301,8 +300,8 @@ class _Preparation:
                 self._set_up_failover(server, statements)
         left = [] if plan.gtids is None else plan.gtids.run()
         self._switch_to_auto_position(has_gtids=plan.gtids is not None)
-        # ``candidates add`` lists its server only once that is filled (`lists_candidates`), and needs no more lines in
-        # my.cnf (`awaits_restarts`). ``source prepare`` always writes the files here.
+        # ``source prepare`` always writes the files here. ``candidates add`` holds them back until its server is
+        # filled, and while that server still lacks lines in my.cnf.
         awaits_restart = self._request.awaits_restarts and self._candidates[0].option_lines
         if files.changes and self._request.lists_candidates and not awaits_restart:
             self._source.session.after_changes(files.write)

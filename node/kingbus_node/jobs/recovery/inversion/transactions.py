@@ -224,8 +224,8 @@ class TransactionReader(ABC):
             # XA COMMIT ONE PHASE logs an XA_PREPARE event too, whose first byte says that nothing stays prepared.
             transaction.is_prepared = code == _E.XA_PREPARE and not event[HEADER_LENGTH]
             self._open = None
+        # The events in `_COMMENTS` change nothing. A context event is judged with the statement that follows it.
         elif code not in _COMMENTS | _STATEMENT_CONTEXT:
-            # Comments change nothing, and a context event only prepares a statement, which is judged when it follows.
             self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an unsupported event: {type_name(code)}")
 
     def _add_statement(self, transaction: Transaction, statement: Statement) -> None:

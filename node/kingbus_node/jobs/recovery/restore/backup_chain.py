@@ -181,7 +181,6 @@ def _newest_leading_to(last: _Candidate, firsts: Sequence[_Candidate], restore: 
 def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> OperationError:
     """Return the error that says why the `wanted` backup, or with None every backup, cannot be loaded."""
     named = [item for item in listed if wanted in (None, item.id)]
-    # Nothing is named if the archive has no backups, or none with the wanted id.
     if not named and wanted is None:
         advice = Message("take one with ", suggest("backup create"))
         return OperationError("the archive has no backup", Reason.BACKUP, advice=advice)

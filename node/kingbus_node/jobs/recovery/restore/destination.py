@@ -73,7 +73,7 @@ class Destination:
         if self.journal is not None:
             journal.server_id = self.journal.server_id
             journal.settings = self.journal.settings | journal.settings
-        # Otherwise the clone has not finished, or a client has written since, and the phase stays LOADING.
+        # The phase stays LOADING if the clone has not finished, or if a client has written since.
         if self.is_clone_of(note.backup):
             journal.phase = Phase.LOADED
             journal.start = str(self.position())

@@ -393,7 +393,7 @@ class RestoreInto:
         filters = self._channel.filters()
         if not filters:
             return
-        record.fragile = True  # a restart would bring the filters back, so the next run must not trust the replay
+        record.fragile = True  # a restart during the replay would bring the filters back
         if self._session.dialect.has_channel_filters:  # only our channel's are lifted, and it is deleted at the end
             record.filters = {}
         else:

@@ -178,7 +178,7 @@ def await_target(
         context.observer.check_interrupt(seconds)
 
     patience = upload_wait(context.archive_config.archive)
-    # The wait counts from the target time. After that, what was committed by then is archived, if it ever will be.
+    # The wait counts from the target time. Once it is over, the commits up to that time are archived, or never will be.
     if target.timestamp is not None:
         age = time.time() - target.timestamp / 1e6
         patience -= max(0.0, age)

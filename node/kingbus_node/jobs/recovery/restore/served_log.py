@@ -227,7 +227,7 @@ class Restore:
                 if not is_unreadable(error):
                     raise
                 return None
-            # Otherwise the file is from before the last use of the domain, so its list shows no final deletion.
+            # A file from before the last use of the domain may lack it too, but does not show its final deletion.
             return before if before.newest(last.domain) == last else None
 
         def is_after(last: MariadbGtid, state: LogState) -> bool:
@@ -376,7 +376,7 @@ class Restore:
         log.set_remote(_Downloads(self._cache))
         first = log.state.metadata.reset_file or 1
         oldest = max(first, log.state.file_id - _LISTED_FILES)
-        # Older files than the listed ones are served only if all of those are readable, and an older one is too.
+        # Serve from a file before the listed ones if there is a readable one, and the listed ones are readable too.
         if not (self._list_files(log, oldest, lambda: None) and self._start_at_unlisted(log, 1)):
             self._start_at_listed(log)
 
@@ -410,7 +410,7 @@ class Restore:
         # No older file has a readable start, or the state before it has no GTID set to mark as purged.
         if before is None or before.executed is None:
             return False
-        # Files since the last reset of the log precede the one that was found, and cannot be served.
+        # The log has had older files since its last reset, but they cannot be served.
         if before.file_id >= first and (obj := self.catalog.readable(before.index + 1)) is not None:
             try:  # to learn whether cold storage is the reason why nothing older is served
                 self.catalog.lookup((self.catalog.lookup(before.index) or obj).first - 1)

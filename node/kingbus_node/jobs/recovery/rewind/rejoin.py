@@ -120,7 +120,7 @@ def _rewind(run: RejoinRun, server: ReturningServer, comparison: SourceCompariso
         run.rewind(comparison)
     except CannotUndoError as error:
         advice = rebuild_advice(error, server.address, server.cluster)
-        if run.result.where_saved:  # a difference from the source is found only after they were saved and undone
+        if run.result.where_saved:  # the refusal came after the errant transactions were saved
             advice = Message(run.result.where_saved, " ", advice)
         refusal = Problem(error.obstacle, f"cannot rewind {server.address}", cause=error.problem, advice=advice)
         return RejoinOutcome(replace(run.result, action=Action.REFUSED), comparison.report, refusal=refusal)

@@ -111,7 +111,7 @@ class SourceComparison:
         names = open_memory_tables(self._session)
         if not names:
             return AffectedTables()
-        # The server gets no mark. That would keep it from replacing a failed source, which has lost those rows too.
+        # Set no mark: it would keep the server from replacing a failed source, which has lost those rows too.
         if problem := self._why_unavailable():
             listed = list_some(sorted(map(str, names)), _SHOWN)
             self._session.observer.note(f"Not compared, though a restart empties MEMORY tables: {listed}: {problem}.")
@@ -203,8 +203,8 @@ class SourceComparison:
         clients.
         """
         session = self._session
-        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo, and
-        # the mark that an earlier comparison has found a difference.
+        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo. The mark DIFFERS
+        # means that an earlier comparison has found a difference.
         if not self._accepts and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
             raise OperationError(
                 f"{self._address} cannot be compared with the source, so it is no candidate: {problem}. Run the same "

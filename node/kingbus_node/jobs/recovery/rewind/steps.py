@@ -146,7 +146,7 @@ class RejoinRun:
             self._observer.note("The real run goes on with what those commits turn out to have changed.")
             return
         with self._list_errant() as errant:
-            if errant.problem is not None:  # the binlog cannot be read, or lacks some of them
+            if errant.problem is not None:  # the binlog cannot be read, or lacks some errant transactions
                 raise errant.problem
             self._joiner.check_catch_up(server.without_errant, progress)
             self._check_undo()
@@ -284,7 +284,7 @@ class RejoinRun:
         # Commits can still be waiting in a dry run, and then their transactions cannot be read.
         if self.result.errant_gtids and not server.status.commits_waiting:
             with self._list_errant() as errant:
-                # Unlike a rewind, a rebuild goes on if the binlog is unreadable or lacks some of them.
+                # Unlike a rewind, a rebuild goes on if the binlog is unreadable or lacks some errant transactions.
                 if errant.problem is not None and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
                     self._observer.note(Message("Not all of them can be saved: ", errant.problem, "."))
                 copy.confirm(errant.transactions, has_own_data=has_own_data)
@@ -338,7 +338,7 @@ class RejoinRun:
         if not server.status.gtids.executed.covers(before) or not is_same(server.without_errant.executed, kept):
             return False
         with read_errant(self._session, server.status, server.log, server.leader.locate) as errant:
-            if errant.problem is not None:  # some of them cannot be read, so they may have changed data
+            if errant.problem is not None:  # a transaction that cannot be read may have changed data
                 return False
             with_changes = (transaction for transaction in errant.transactions if transaction.may_change_data)
             return all(_is_among(transaction.gtid, before) for transaction in with_changes)

@@ -210,7 +210,6 @@ class Scanner:
 
     def _of_wanted_tables(self, data: bytes, starts: Ints, ends: Ints) -> Bools:
         """Return which of these TABLE_MAP and row events may belong to a table that meets the criteria."""
-        # The user has named no tables, or the block has no such events.
         if not self._criteria.tables or not len(starts):
             return np.ones(len(starts), np.bool_)
         if (ends - starts < DEFINITION_AT).any():

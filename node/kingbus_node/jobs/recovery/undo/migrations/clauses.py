@@ -246,7 +246,7 @@ class AlterParser(Tokens):
         text = unquote(self.advance(), escapes=self._escapes)
         collation = self._statement.collation
         is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
-        # A session in utf8mb3 garbles the characters from U+FFFD on.
+        # U+FFFD stands for bytes that could not be decoded, and a session in utf8mb3 garbles characters beyond U+FFFF.
         return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED
 
     def _read_word(self) -> Default:

@@ -129,7 +129,7 @@ def _sized(found: DataType, length: int, scale: int | None = None) -> DataType:
         return found
     if found.kind in TIMES:
         return replace(found, scale=length)
-    # BLOB(n) and TEXT(n) choose the smallest type that holds n.
+    # BLOB(n) is the smallest type that holds n bytes. TEXT(n) counts characters, so the server may choose a larger one.
     if found.kind is _T.BLOB:
         return replace(found, length=(length.bit_length() + 7) // 8)
     # The one number of FLOAT(p) is a precision in bits, which only chooses between FLOAT and DOUBLE.

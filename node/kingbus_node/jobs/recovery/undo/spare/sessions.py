@@ -60,7 +60,7 @@ class ComparisonSessions:
             raise OperationError(f"{spare.login.user} may not set {denied} on {spare.address}", Reason.PRIVILEGES)
         session.connection.set_timeout(_TIMEOUT)
         if session.dialect.is_mariadb:
-            # MariaDB also tests CHECK constraints in the work tables, and old rows need not satisfy them.
+            # A MariaDB table can have rows that violate its CHECK constraints, and the work tables must take those too.
             unlimited = "max_statement_time = 0, check_constraint_checks = 0"
         else:
             unlimited = "max_execution_time = 0"

@@ -332,7 +332,7 @@ def _trace_series(
             differences = [record.differences[at] for at in series.members[digest]]
             mistake.drop_events(original, {one.table for one in differences})
             for one in differences:
-                # There are none if no row of the table has changed during the whole series.
+                # `rows` is None if the table has not changed during the whole series.
                 if rows := tracer.rows(digest, one.table):
                     for run in ordered_rows(one, *rows, spare.tick):
                         mistake.add_difference(original, run, one.columns)
