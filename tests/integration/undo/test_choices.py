@@ -165,17 +165,20 @@ def test_rows_of_triggers_are_undone_with_the_statement_that_fired_them(site):
 
 def test_rows_of_triggers_are_undone_with_an_update_that_changed_nothing(site):
     site.run(AUDITED)
+    names = site.mistake("BEGIN; UPDATE t SET a = a WHERE id = 1; INSERT INTO t VALUES (4, 4, 4); COMMIT")
+    assert (site.undo(*names, "--table=d.t", "--type=insert")["rows"], audit(site)) == (2, ["update"])
+    assert (site.undo(*names, "--table=d.t")["rows"], audit(site)) == (1, [])
+
+
+@pytest.mark.parametrize("other", ["a", "u"])  # a server may order the locks by name
+def test_statement_under_lock_tables_is_not_taken_for_the_work_of_a_trigger(site, other):
+    site.run(f"{AUDITED}; CREATE TABLE {other} (id INT PRIMARY KEY)")
     names = site.mistake(
-        "BEGIN; INSERT INTO audit (what) VALUES ('direct'); UPDATE t SET a = a WHERE id = 1; "
-        "INSERT INTO t VALUES (4, 4, 4); COMMIT"
+        f"SET autocommit = 0; LOCK TABLES t WRITE, {other} WRITE; INSERT INTO {other} VALUES (1); "
+        "DELETE FROM t WHERE id = 3; COMMIT; UNLOCK TABLES; SET autocommit = 1"
     )
-    for options, rows, left in (
-        (["--table=d.t", "--type=insert"], 2, ["direct", "update"]),
-        (["--table=d.t"], 1, ["direct"]),
-        ([], 1, []),
-    ):
-        result = site.undo(*names, *options)
-        assert (result["rows"], audit(site)) == (rows, left)
+    assert (site.undo(*names, "--table=d.t")["rows"], site.run(f"SELECT id FROM {other}")) == (2, [(1,)])
+    assert (site.undo(*names, "--type=insert")["rows"], site.run(f"SELECT id FROM {other}")) == (1, [])
 
 
 def test_rows_of_triggers_do_not_widen_a_search(site):

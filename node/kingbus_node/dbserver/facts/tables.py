@@ -41,8 +41,17 @@ def read_table(server: Queries, name: TableName) -> TableDefinition | None:
 
 
 def has_triggers(server: Queries, name: TableName) -> bool:
+    return bool(server.query(f"SELECT 1 FROM {_triggers_of(name)}"))
+
+
+def read_trigger_bodies(server: Queries, name: TableName) -> list[str]:
+    """Return the statement of each trigger of a table. The server hides them from an account without TRIGGER."""
+    return [body or "" for (body,) in server.query(f"SELECT ACTION_STATEMENT FROM {_triggers_of(name)}")]
+
+
+def _triggers_of(name: TableName) -> str:
     where = f"EVENT_OBJECT_SCHEMA = {quote(name.database or '')} AND EVENT_OBJECT_TABLE = {quote(name.table or '')}"
-    return bool(server.query(f"SELECT 1 FROM information_schema.TRIGGERS WHERE {where}"))
+    return f"information_schema.TRIGGERS WHERE {where}"
 
 
 def read_unenforced_checks(server: Queries, name: TableName) -> list[str]:

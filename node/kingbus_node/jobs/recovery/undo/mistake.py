@@ -413,9 +413,9 @@ class Mistake(TransactionReader):
     def _end_statement(self) -> None:
         """Note the shape of the statement that has ended, and in each of its parts the row before which it ends."""
         changes = tuple((table, kind) for table, kinds in self._mapped.values() for kind in sorted(kinds))
-        # The first table map is that of the statement's own table. There is none at the end of a transaction.
-        target, target_kinds = next(iter(self._mapped.values()), (None, None))
-        shape = self._add_shape(StatementShape(changes, unchanged_target=None if target_kinds else target))
+        shape = self._add_shape(StatementShape(changes))
+        if changes:
+            self._note_unchanged_target(shape)
         self._mapped.clear()
         for table, _ in changes:
             # A table has no part if it is not selected, or if its rows were not kept because of a refusal.
@@ -423,6 +423,15 @@ class Mistake(TransactionReader):
                 if part.statements and part.statements[-1][1] is shape:  # a series of one shape has one entry
                     part.statements.pop()
                 part.statements.append((part.rows, shape))
+
+    def _note_unchanged_target(self, shape: StatementShape) -> None:
+        """Note the first table that the statement which has just ended has mapped, if it has no rows for that one."""
+        table, kinds = next(iter(self._mapped.values()))
+        unchanged = None if kinds else table
+        targets = self.originals[-1].unchanged_targets
+        # Savepoints tell statements apart only by their shape, so all of one shape must be treated alike.
+        if targets.setdefault(shape, unchanged) != unchanged:
+            targets[shape] = None
 
     def _add_shape(self, shape: StatementShape) -> StatementShape:
         """Add a statement's shape to the open transaction, and return the object that all equal shapes share."""

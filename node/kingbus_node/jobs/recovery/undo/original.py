@@ -23,12 +23,10 @@ class StatementShape(NamedTuple):
 
     changes: tuple[TableKind, ...]  # in the order of its table maps
     is_text: bool = False  # it was logged in statement format, so the tables of its triggers are missing
-    unchanged_target: TableName | None = None  # the statement's own table, if it has changed rows only in others
 
     def __str__(self) -> str:
         """Return the text whose digest savepoints store."""
-        text = ",".join(sorted(f"{table} {kind}" for table, kind in self.changes))
-        return text if self.unchanged_target is None else f"{text} through {self.unchanged_target}"
+        return ",".join(sorted(f"{table} {kind}" for table, kind in self.changes))
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +43,8 @@ class OriginalTransaction:
     :ivar offsets_from_spare: how many of those, from the first, are from a spare server
     :ivar other_tables: the tables that it has changed, and that are not selected
     :ivar statements: the shapes of its statements, each once
+    :ivar unchanged_targets: for each of those shapes, the table that its statements have mapped first without changing
+        it, as an UPDATE does that sets the present values. None unless that is the same table for all of them
     :ivar is_completed_by_spare: a spare server has given all the changes that its events lack
     """
 
@@ -62,6 +62,7 @@ class OriginalTransaction:
     offsets_from_spare: int = 0
     other_tables: tuple[TableName, ...] = ()
     statements: tuple[StatementShape, ...] = ()
+    unchanged_targets: dict[StatementShape, TableName | None] = field(default_factory=dict)
     is_completed_by_spare: bool = False
 
     @property

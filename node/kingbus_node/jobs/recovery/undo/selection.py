@@ -11,13 +11,14 @@ The decisions are made for the shape of a statement, which is the list of the ta
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 
 from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
-from kingbus_node.dbserver.facts.tables import has_triggers, read_table
+from kingbus_node.dbserver.facts.tables import has_triggers, read_table, read_trigger_bodies
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.undo.original import OriginalTransaction, StatementShape, TableKind
 
@@ -51,13 +52,14 @@ class Selection:
         self._kept = kept
         self._kinds = kinds if with_effects else frozenset()
         self._with_effects = with_effects
-        self._selected: dict[StatementShape, frozenset[TableKind]] = {}
+        self._selected: dict[tuple[StatementShape, TableName | None], frozenset[TableKind]] = {}  # `_selected_in`
         self._whole: set[str] = set()  # the transactions all of whose statements are selected
         self._effects: dict[str, set[TableName]] = {}  # by transaction, the tables that its selected changes reach
         self._reached: set[TableName] = set()  # by any transaction
         self._left_out: dict[str, set[TableName]] = {}  # the tables that only changes of other types reach
         self._keys_to = cache(self._read_keys_to)
         self._has_triggers = cache(self._may_have_triggers)
+        self._trigger_bodies = cache(partial(read_trigger_bodies, source))
 
     @property
     def key(self) -> list[str]:
@@ -110,7 +112,7 @@ class Selection:
         for part in original.parts.values():
             if part.table in tables:
                 part.selected = {
-                    shape: frozenset(kind for table, kind in self._selected[shape] if table == part.table)
+                    shape: frozenset(kind for table, kind in self._selected_in(shape, original) if table == part.table)
                     for _, shape in part.statements
                 }
 
@@ -153,7 +155,7 @@ class Selection:
         for shape in original.statements:
             if not shape.is_text:
                 continue
-            changes = shape.changes if is_narrowed_by_type else self._selected[shape]
+            changes = shape.changes if is_narrowed_by_type else self._selected_in(shape, original)
             for table in _tables(changes):
                 if _is_single(table) and self._has_triggers(table):
                     raise _inseparable(original, f"the tables that the triggers of {table} write")
@@ -170,16 +172,37 @@ class Selection:
         selected = set[TableKind]()
         others = set[TableKind]()
         for shape in original.statements:
-            if shape not in self._selected:
-                self._selected[shape] = self._select(shape, original)
-            selected |= self._selected[shape]
-            others |= set(shape.changes) - self._selected[shape]
+            of_shape = self._selected_in(shape, original)
+            selected |= of_shape
+            others |= set(shape.changes) - of_shape
         return selected, others
+
+    def _selected_in(self, shape: StatementShape, original: OriginalTransaction) -> frozenset[TableKind]:
+        """Return the selected changes of a transaction's statements of one shape. Transactions share the decision."""
+        target = original.unchanged_targets.get(shape)
+        if (shape, target) not in self._selected:
+            if target is not None and self._is_work_of_triggers(shape, target):
+                is_selected = not self._kinds or ChangeKind.UPDATE in self._kinds
+                self._selected[shape, target] = frozenset(shape.changes if is_selected else ())
+            else:
+                self._selected[shape, target] = self._select(shape, original)
+        return self._selected[shape, target]
+
+    def _is_work_of_triggers(self, shape: StatementShape, target: TableName) -> bool:
+        """Return whether a statement has left the named table `target` as it was, and has only fired its triggers.
+
+        An UPDATE does that if it sets the values that a row already has. The binlog does not show the type of such a
+        statement, so it counts as an update. A statement under LOCK TABLES, or on several tables, can also map a table
+        first that it does not change. So a trigger must name the table that was changed.
+        """
+        if not self._is_named(target):
+            return False
+        changed, _ = shape.changes[0]
+        name = re.compile(rf"(?<![\w$]){re.escape(str(changed.table))}(?![\w$])", re.IGNORECASE)
+        return any(map(name.search, self._trigger_bodies(target)))
 
     def _select(self, shape: StatementShape, original: OriginalTransaction) -> frozenset[TableKind]:
         """Return the selected changes of a statement: those of the named tables and types, and their effects."""
-        if self._is_work_of_named_triggers(shape):
-            return frozenset(shape.changes if not self._kinds or ChangeKind.UPDATE in self._kinds else ())
         selected: set[TableKind] = set()
         tables = list(dict.fromkeys(table for table, _ in shape.changes))
         for number, table in enumerate(tables):
@@ -199,20 +222,6 @@ class Selection:
                     selected |= self._select_effects(shape, original, effects, is_cause_whole=named == own)
                 break
         return frozenset(selected)
-
-    def _is_work_of_named_triggers(self, shape: StatementShape) -> bool:
-        """Return whether a statement has left a named table as it was, and has only fired that table's triggers.
-
-        An UPDATE does that if it sets the values that a row already has. The binlog does not show the type of such a
-        statement, so it counts as an update.
-        """
-        target = shape.unchanged_target
-        if target is None or not self._is_named(target):
-            return False
-        _, first_kind = shape.changes[0]
-        if self._kinds and first_kind is ChangeKind.DELETE:  # it may be a DELETE from several tables instead
-            return False
-        return self._has_triggers(target)
 
     def _of_named_types(self, changes: set[TableKind]) -> set[TableKind]:
         return {(table, kind) for table, kind in changes if not self._kinds or kind in self._kinds}
