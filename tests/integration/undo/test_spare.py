@@ -162,6 +162,19 @@ def test_statement_through_a_view_restores_the_whole_server_and_reports_conflict
     site.assert_equals_twin()
 
 
+@releases("mysql-8.4")
+def test_set_keeps_its_empty_member(site):
+    values = "INSERT INTO {} VALUES (1, 1), (2, 3), (3, 0)"  # the text of the first two is '' and 'a'
+    site.begin(
+        "CREATE TABLE t (id INT PRIMARY KEY, s SET('', 'a'))", "CREATE TABLE keyless (id INT, s SET('', 'a'))",
+        "CREATE TABLE emptied LIKE t", *map(values.format, ("t", "keyless", "emptied")),
+    )  # fmt: skip
+    names = site.mistake(STATEMENT + "UPDATE t SET s = 2; DELETE FROM keyless WHERE id < 3; TRUNCATE emptied")
+    site.with_spare(*names)
+    for table in ("t", "keyless", "emptied"):
+        assert site.run(f"SELECT CAST(s AS UNSIGNED) FROM {table} ORDER BY id") == [(1,), (3,), (0,)]
+
+
 @releases("mariadb-10.11")
 def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
     site.begin(ITEMS.format("t"))

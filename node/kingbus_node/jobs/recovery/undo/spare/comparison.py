@@ -78,8 +78,21 @@ class Comparison:
             self._rows = self._sessions.count([self._table])
             return
         self._ranges = self._divide()
-        select = f"SELECT {_listed('o', self._stored)} FROM {self._table} o"
+        select = f"SELECT {self._copied('o', self._stored)} FROM {self._table} o"
         self._copies, self._rows = self._store("copy", (f"{select} WHERE {one}" for one in self._ranges))
+
+    def _copied(self, row: str, columns: Sequence[TableColumn]) -> str:
+        """Return the select list that copies some columns of the row with the alias `row` to another table.
+
+        A server copies a SET as text, which can lose a member that is the empty string. So a SET is copied as its
+        number, unless it is in the key, whose index needs the same type on both sides of a join.
+        """
+        return ", ".join(
+            f"{_exact(row, column)} AS {column.quoted_name}"
+            if column.type == "set" and column not in self.key
+            else _listed(row, [column])
+            for column in columns
+        )
 
     def _divide(self) -> list[str]:
         """Return conditions that divide the rows between the connections, by ranges of the key's first column.
@@ -124,8 +137,8 @@ class Comparison:
         sessions = self._sessions
         table = self._table
         first = self.key[0].quoted_name
-        old = f"SELECT {_listed('o', self._stored)} FROM"
-        new = f"SELECT {_listed('n', self._stored)} FROM"
+        old = f"SELECT {self._copied('o', self._stored)} FROM"
+        new = f"SELECT {self._copied('n', self._stored)} FROM"
         on_key = "ON " + " AND ".join(f"o.{column.quoted_name} = n.{column.quoted_name}" for column in self.key)
         differs = f"n.{first} IS NULL OR NOT ({' AND '.join(map(_is_same, self._plain))})"
         changed = (f"{old} {copy} o LEFT JOIN {table} n {on_key} WHERE {differs}" for copy in self._copies)
@@ -165,7 +178,7 @@ class Comparison:
             f"SELECT {digest} AS digest, -1 AS delta FROM {copy} o UNION ALL SELECT {digest}, 1 "
             f"FROM {self._table} o) counted GROUP BY digest HAVING SUM(delta) <> 0"
         )
-        select = f"SELECT {_listed('o', self._stored)}"
+        select = f"SELECT {self._copied('o', self._stored)}"
         changed = f"STRAIGHT_JOIN {_INDEX} i ON i.digest = {digest}"
         self._old, self._old_rows = self._store("old", [f"{select} FROM {copy} o {changed}"])
         self._new, self._new_rows = self._store("new", [f"{select} FROM {self._table} o {changed}"])
@@ -199,7 +212,8 @@ class Comparison:
         sessions.run(f"TRUNCATE TABLE {self._logged}")
         if is_computed:  # compute it in the time zone that its writer most likely had
             sessions.run("SET SESSION time_zone = @@GLOBAL.time_zone")
-        sessions.log(f"INSERT INTO {self._logged} ({columns}) SELECT {columns} FROM {rows}", self._original.server_id)
+        select = f"SELECT {self._copied('o', self._plain)} FROM {rows} o"
+        sessions.log(f"INSERT INTO {self._logged} ({columns}) {select}", self._original.server_id)
         sessions.run(EXACT_SESSION)
         checksum = f"SELECT SUM(CRC32({_digest(self._stored)})) FROM"
         if is_computed and sessions.run(f"{checksum} {rows} o") != sessions.run(f"{checksum} {self._logged} o"):
