@@ -275,6 +275,7 @@ def test_rows_that_need_no_undo_are_counted_and_recorded_as_done(site):
         site.undo(*names)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_dry_run_is_readable(site):
     site.run(TABLE)
     names = site.mistake("BEGIN; UPDATE t SET n = 5 WHERE id = 2; DELETE FROM t WHERE id = 1; COMMIT")
@@ -371,6 +372,7 @@ def test_unknown_transactions_and_bad_names_change_nothing(site):
         assert "\nError: nothing was changed. To undo without a question, add --yes" in site.command(name).stderr
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_purged_transaction_is_told_from_a_mistyped_one(site):
     site.run(TABLE)
     (name,) = site.mistake(UPDATE)
@@ -471,6 +473,7 @@ def test_second_run_keeps_a_change_that_was_made_again_on_purpose(site):
     assert site.run("SELECT COUNT(*) FROM t") == [(0,)]
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_second_run_names_the_way_on_if_the_undo_was_undone(site):
     site.run(TABLE)
     before, names = site.rows(), site.mistake("DELETE FROM t")
@@ -490,6 +493,7 @@ def test_second_run_names_the_way_on_if_the_undo_was_undone(site):
     assert site.rows() == before
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_search_suggests_an_undo_on_the_same_cluster(site):
     site.run(TABLE.replace(" t ", " hinted "))
     (name,) = site.mistake("DELETE FROM hinted")
