@@ -87,6 +87,11 @@ APPENDED = {
     "enum": Case("ENUM('a', 'ü')", "'ü'", "MODIFY c ENUM('a', 'ü', 'c')"),
     "set": Case("SET('a', 'b')", "'a,b'", f"MODIFY c SET{tuple('abcdefghi')}"),
 }
+BESIDE_MEMBERS_THAT_THE_SERVER_CANNOT_SHOW = {
+    "bytes": Case("ENUM(' x', X'fe00', 'a') CHARSET binary", "2", "MODIFY n INT"),
+    "emoji": Case("SET('a', '😀', '😁') CHARSET utf8mb4 COLLATE utf8mb4_bin", "4", "MODIFY n INT"),
+    "undefined_character": Case("ENUM('a', X'98') CHARSET cp1251", "2", "MODIFY n INT"),
+}
 WITH_NAMES = {
     "swapped": Case("SMALLINT", "7", "MODIFY c SMALLINT AFTER n"),
     "dropped_beside_its_like": Case("SMALLINT", "7", "DROP c"),
@@ -160,7 +165,7 @@ def assert_refused(site, cases):
 @pytest.mark.parametrize("user", ["root", "managed"], ids=["row-events", "sql"])
 @pytest.mark.long(but="mysql-8.4-*")
 def test_undo_follows_harmless_migrations(site, user):
-    cases = HARMLESS | (AFTER_5_7 if site.release != "mysql-5.7" else {})
+    cases = HARMLESS | (AFTER_5_7 | BESIDE_MEMBERS_THAT_THE_SERVER_CANNOT_SHOW if site.release != "mysql-5.7" else {})
     cases |= WITH_SIGNS_AND_CHARSETS if logs_signs(site) else {}
     cases |= {"own_types": added("UUID", "INET6 NOT NULL") if site.is_mariadb else added("JSON NOT NULL")}
     transactions = play(site, cases)
@@ -185,7 +190,8 @@ def test_full_row_metadata_settles_members_and_positions(site):
         pytest.skip("MySQL 5.7 has no binlog_row_metadata")
     site.run("SET GLOBAL binlog_row_metadata = FULL")
     try:
-        site.undo(*play(site, APPENDED | WITH_NAMES | WITH_SIGNS_AND_CHARSETS | AFTER_5_7))
+        cases = APPENDED | WITH_NAMES | WITH_SIGNS_AND_CHARSETS | AFTER_5_7 | BESIDE_MEMBERS_THAT_THE_SERVER_CANNOT_SHOW
+        site.undo(*play(site, cases))
         assert_equal_to_twins(site)
         assert_refused(site, {name: HARMFUL[name] for name in ("reordered", "recoded")})
     finally:

@@ -28,6 +28,7 @@ from kingbus_node.jobs.recovery.undo.migrations.clauses import NoLiteral
 from kingbus_node.jobs.recovery.undo.migrations.lineage import UNLOGGED, Lineage, Migration, locate, trace
 from kingbus_node.jobs.recovery.undo.migrations.members import Members
 from kingbus_node.jobs.recovery.undo.migrations.types import (
+    LOST,
     STRINGS,
     Charsets,
     DataType,
@@ -238,8 +239,17 @@ class Conversion:
             and (old.is_nullable == new.is_nullable or not self._keeps_nulls)
             and (new.kind not in INTEGERS or old.unsigned in (None, new.unsigned))
             and (not new.is_text or old.charset in (None, new.charset))
-            and old.members in (None, new.members)
+            and _may_be_same_members(old.members, new.members)
         )
+
+
+def _may_be_same_members(logged: Members | None, shown: Members | None) -> bool:
+    """Return whether the members in a table map agree with those that a server shows, as far as both are known."""
+    if logged is None:  # the table map lacks them, or the column has another type
+        return True
+    if shown is None or len(logged) != len(shown):
+        return False
+    return all(old == new or LOST in new for old, new in zip(logged, shown, strict=True))
 
 
 def _read_charsets(server: Queries) -> Charsets:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -13,7 +14,7 @@ from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.sql_words import canonical_word
-from kingbus_node.util.sql_syntax import unquote
+from kingbus_node.util.sql_syntax import STRING, unquote
 
 _T = ColumnType
 STRINGS: Final = (_T.STRING, _T.VARCHAR, _T.BLOB)
@@ -21,6 +22,8 @@ TIMES: Final = {_T.TIME2: 3, _T.TIMESTAMP2: 4, _T.DATETIME2: 5}
 """The types with fractional seconds, and the bytes before the fraction."""
 PACKED: Final = {"uuid": 16, "inet6": 16, "inet4": 4}
 """MariaDB's types that are logged like BINARY. Each counts as a character set of its own."""
+LOST: Final = "?"
+"""What a server shows in a member of an ENUM or a SET for a character that utf8mb3 lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +93,7 @@ _NAMED: Final = {
     **dict.fromkeys(("GEOMETRY", "GEOMETRYCOLLECTION", "GEOMCOLLECTION"), DataType(_T.GEOMETRY)),
 }
 _FLOAT_BITS: Final = 24  # above this precision, FLOAT(p) is a DOUBLE
+_MEMBER: Final = re.compile(rf"(?P<text>{STRING})|x'[0-9a-f]*'", re.DOTALL)
 
 
 def charset_of(name: str) -> str:
@@ -140,7 +144,9 @@ def _sized(found: DataType, length: int, scale: int | None = None) -> DataType:
 
 def defined_type(column: TableColumn, charsets: Charsets) -> DataType:
     """Return the type of a column that a server has described. Raises NotUnderstoodError."""
-    tokens = Tokens(column.declaration, None, 0, truncated=False)
+    # MySQL shows a binary member that is not text in hex, but without each byte's leading zero. So it is lost too.
+    declaration = _MEMBER.sub(lambda member: member["text"] or f"'{LOST}'", column.declaration)
+    tokens = Tokens(declaration, None, 0, truncated=False)
     found = replace(read_type(tokens, escapes=True), is_nullable=column.is_nullable)
     if tokens.token:  # such as COMPRESSED
         raise NotUnderstoodError

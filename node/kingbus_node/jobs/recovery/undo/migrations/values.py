@@ -15,7 +15,7 @@ from typing import Final
 from kingbus_node.binlog.table_map import DECIMAL_BYTES, INTEGERS, Column, ColumnType, decimal_size
 from kingbus_node.binlog.values import decode_value
 from kingbus_node.jobs.recovery.undo.migrations.clauses import Default, NoLiteral
-from kingbus_node.jobs.recovery.undo.migrations.types import PACKED, STRINGS, TIMES, DataType
+from kingbus_node.jobs.recovery.undo.migrations.types import LOST, PACKED, STRINGS, TIMES, DataType
 
 _T = ColumnType
 _EXACT: Final = (*INTEGERS, _T.DECIMAL)
@@ -82,8 +82,8 @@ def _converted_members(data: bytes, old: DataType, new: DataType) -> bytes:
     """Return the value of an ENUM or a SET, if its members have only been added to at the end."""
     if old.members is None:  # the table map lacks them, and so do earlier DDL and the backups
         raise UnknownDefinitionError("neither the binlogs nor a dump show which members it had before")
-    # A server shows a character beyond utf8mb3 as a question mark.
-    is_kept = old.members == (new.members or ())[: len(old.members)] and "?" not in "".join(old.members)
+    # Members that have lost characters may look alike although they have changed places.
+    is_kept = old.members == (new.members or ())[: len(old.members)] and LOST not in "".join(old.members)
     _require(is_kept, "its members were reordered, renamed or removed")
     return data.ljust(new.member_bytes, b"\0")
 
