@@ -23,7 +23,7 @@ TIMES: Final = {_T.TIME2: 3, _T.TIMESTAMP2: 4, _T.DATETIME2: 5}
 PACKED: Final = {"uuid": 16, "inet6": 16, "inet4": 4}
 """MariaDB's types that are logged like BINARY. Each counts as a character set of its own."""
 LOST: Final = "?"
-"""What a server shows in a member of an ENUM or a SET for a character that utf8mb3 lacks."""
+"""The placeholder that a server shows in a member of an ENUM or a SET, for a character that utf8mb3 lacks."""
 
 
 @dataclass(frozen=True, slots=True)
