@@ -10,7 +10,15 @@ from pydantic import BaseModel, ValidationError
 from kingbus_node.config.loader import leaves
 from kingbus_node.config.schema import Config
 
-LIVE_KEYS: Final = ("source", "storage.retention", "admin.read_token_file", "log.level", "raft.peers", "raft.join")
+LIVE_KEYS: Final = (
+    "source",
+    "placement",
+    "storage.retention",
+    "admin.read_token_file",
+    "log.level",
+    "raft.peers",
+    "raft.join",
+)
 """The sections and keys that a running node takes from its changed file. The last two are ignored anyway."""
 
 _SectionT = TypeVar("_SectionT", bound=BaseModel)

@@ -191,6 +191,8 @@ def effective_settings(section: BaseModel) -> dict[str, object]:
             shown[name] = effective_settings(value)
         elif isinstance(value, tuple):
             shown[name] = [str(item) for item in value]
+        elif isinstance(value, dict):
+            shown[name] = {str(key): list(item) if isinstance(item, tuple) else item for key, item in value.items()}
         elif isinstance(value, float):
             shown[name] = units.format_duration(value)
         elif isinstance(value, int) and (name.endswith("_bytes") or name in ("copy_rate", "cache")):

@@ -18,6 +18,7 @@ from kingbus_node.config.values import (
     ArchiveUrl,
     Compression,
     Duration,
+    Endpoint,
     Endpoints,
     FailoverMode,
     FilePath,
@@ -183,11 +184,15 @@ class Failover(_Section):
 
     ``candidates``: servers that can be promoted, in addition to ``source.endpoints``.
     ``read_replicas``: servers that are managed and take reads, but are never promoted, even if another list has them.
+    ``priorities``: of the servers that are equally up to date, the one with the highest is promoted. The default is 0.
+    ``manual_only``: servers that only ``kingbus source promote`` promotes, and only by name.
     ``max_read_lag``: seconds by which a replica that takes reads may be behind the log.
     ``read_from_source``: whether reads go to the source while no replica takes them.
     ``after``: seconds for which the source must be unreachable before automatic failover.
     ``crashed_after``: the same for a source whose process has crashed; None means ``after``.
-    ``stalled_after``: the same for a source that answers, but whose commits stand still, and for a silent MariaDB.
+    ``host_down_after``: seconds without any packet from the source's host before automatic failover; None means
+    that only ``after`` and ``stalled_after`` apply.
+    ``stalled_after``: like ``after``, for a source that answers, but whose commits stand still, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """
@@ -195,10 +200,13 @@ class Failover(_Section):
     mode: FailoverMode = "off"
     candidates: Endpoints = ()
     read_replicas: Endpoints = ()
+    priorities: dict[Endpoint, Annotated[Integer, Field(ge=-1000, le=1000)]] = {}
+    manual_only: Endpoints = ()
     max_read_lag: Annotated[Duration, Field(ge=1)] = 10.0
     read_from_source: bool = True
     after: Annotated[Duration, Field(ge=1)] = 10.0
     crashed_after: Annotated[Duration, Field(ge=0)] | None = None
+    host_down_after: Annotated[Duration, Field(ge=2)] | None = None
     stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
     admin_user_file: FilePath | None = None
@@ -247,6 +255,17 @@ class SourceSettings(_Section):
     def for_listed_servers(self) -> SourceSettings:
         """Return the settings for a login to one of `servers`, which may get the password if TLS proves its name."""
         return self.model_copy(update={"get_public_key": self.get_public_key or self.tls.mode == "verify-identity"})
+
+
+class PlacementSettings(_Section):
+    """Where the nodes and the managed servers run. Each is listed by the host in its address, or as ``host:port``.
+
+    ``zones``: the members of each zone.
+    ``hosts``: the members of each machine, where Kingbus cannot observe that, as with virtual machines.
+    """
+
+    zones: dict[str, tuple[str, ...]] = {}
+    hosts: dict[str, tuple[str, ...]] = {}
 
 
 class Retention(_Section):
@@ -329,6 +348,7 @@ class Config(_Section):
     raft: RaftSettings = RaftSettings()
     serve: ServeSettings = ServeSettings()
     source: SourceSettings
+    placement: PlacementSettings = PlacementSettings()
     storage: StorageSettings = StorageSettings()
     archive: ArchiveSettings = ArchiveSettings()
     admin: AdminSettings = AdminSettings()

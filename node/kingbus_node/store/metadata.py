@@ -12,6 +12,7 @@ from functools import cache
 from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, SavedErrant
+from kingbus_node.api.placement import Place
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
@@ -345,6 +346,9 @@ class Metadata(Mapping[str, Json]):
     source_starts: Key[SourceStarts | None] = Key("source_starts", None)
     event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
     disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source
+
+    # Where each pod runs, by the host name in its address, as the operator reports it
+    places: Key[Mapping[str, Place]] = Key("places", {})
 
     # The managed servers, by address
     protected: Key[Sequence[str]] = Key("protected", ())  # the log has every commit that a client saw succeed on them

@@ -54,6 +54,7 @@ STORED: list[tuple[str, str, Json]] = [
     ("event_scheduler", "events", True),
     ("disabled_events", "resting_events", ["`shop`.`nightly`"]),
     ("protected", "protected", [A, B]),
+    ("places", "places", {"db-0.db": {"host": "worker-1", "zone": "east"}}),
     ("starts_fenced", "begin_closed", [A]),
     ("skipped", "lack", [B]),
     ("repointing", "repointing", [B]),

@@ -15,6 +15,7 @@ from kingbus_node.jobs.changes.prepare.undo_format import lacking_for_whole_rows
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
 
 CRASHED_AFTER: Final = "1s"
+HOST_DOWN_AFTER: Final = "2.5s"
 
 
 def plan_crash_wait(files: ClusterFiles, servers: Sequence[ServerPlan], *, is_new: bool) -> str:
@@ -24,6 +25,7 @@ def plan_crash_wait(files: ClusterFiles, servers: Sequence[ServerPlan], *, is_ne
     needs = " and ".join(_needs_for_rewinds(files.config.source.failover, servers))
     if is_new and not needs:
         files.change_source(lambda source: source["failover"].setdefault("crashed_after", CRASHED_AFTER))
+        files.change_source(lambda source: source["failover"].setdefault("host_down_after", HOST_DOWN_AFTER))
     failover = files.config.source.failover
     if failover.mode != "automatic":
         return ""
