@@ -301,6 +301,7 @@ class Node:
         self._cleanup.callback(self._ingest.stop, _INGEST_STOP_TIMEOUT)  # commits wait from here until the transfer
         self._cleanup.callback(retention.stop)
         self._cleanup.callback(failover.thread.stop)
+        self._cleanup.callback(failover.source_watch.stop)
         self._cleanup.callback(healer.thread.stop)
         self._cleanup.callback(errant_files.stop)
         self._cleanup.callback(scrub.stop)
@@ -321,6 +322,7 @@ class Node:
         cluster.add_term_listener(self._ingest.set_leader_term)
         failover.thread.start()
         cluster.add_term_listener(failover.thread.set_term)
+        failover.source_watch.start()
         errant_files.start()
         healer.thread.start()
         cluster.add_term_listener(healer.thread.set_term)

@@ -54,6 +54,11 @@ class MemberStatus:
     in_flight_bytes: int | None = None
     slow: Slowness | None = None
 
+    @property
+    def votes(self) -> bool:
+        """Whether it counts towards a majority, as a witness does too."""
+        return self.role != "learner"
+
 
 class MemberTable:
     """Looks up the members' names, addresses and status, in the Raft configuration and the peers' greetings."""

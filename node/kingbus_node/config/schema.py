@@ -216,10 +216,11 @@ class Failover(_Section):
     def patience(self) -> float:
         """Seconds for which a silent source gets to answer. It gets them twice before a failover: once on its open
         connections, and once on new ones. So both together must take hardly longer than ``after``.
+        A host that is down gets them once.
         """
         if self.mode == "off":
             return MAX_PATIENCE
-        return min(MAX_PATIENCE, (self.after + 0.5) / 2)
+        return min(MAX_PATIENCE, (self.after + 0.5) / 2, self.host_down_after or MAX_PATIENCE)
 
 
 class SourceSettings(_Section):

@@ -15,10 +15,10 @@
 ``tests/integration/failover/``.
 
 Detecting a failed source. `faults` judges the source and whether applications are routed to it, in pure functions, and
-`automatic` starts the failover. `outage_watch` asks the other nodes. `crash_watch` tells a crash from a shutdown, with
-`dbserver.managed.crashes`. `source.commit_progress` tells whether commits finish. Tests:
-``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
-``tests/integration/failover/test_crashed_source.py``.
+`automatic` starts the failover. `outage_watch` asks the other nodes. `source_watch` tells a crash from a shutdown, with
+`dbserver.managed.crashes`, and `host_watch` finds a host that is down. `source.commit_progress` tells whether commits
+finish. Tests: ``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
+``tests/integration/failover/test_crashed_source.py``, ``tests/simulation/failover/test_hosts.py``.
 
 Candidates that may lack rows. `observation` has the signs, and `doubts` enters them in the record of
 `cluster.filtered_replicas`. The signs come from `failed_transactions`, `missing_databases`,

@@ -46,6 +46,7 @@ from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
 from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
+from kingbus_node.failover.host_watch import HostWatch
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.failover.outlook import (
@@ -61,6 +62,7 @@ from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_m
 from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
@@ -85,7 +87,10 @@ _RETRY_WINDOW: Final = 600.0
 
 
 class FailoverController:
-    """Failover and its commands. Thread-safe. The caller runs `thread`; the next leader finishes an open promotion."""
+    """Failover and its commands. Thread-safe. The next leader finishes an open promotion.
+
+    The caller runs `thread` and `source_watch`.
+    """
 
     def __init__(
         self,
@@ -107,6 +112,8 @@ class FailoverController:
         self.doubts = DoubtRecorder(self.topology, ingest)
         self._automatic = AutomaticFailover(self.topology, self._request_failover)
         self._watch = OutageWatch(self.topology, cluster, ingest, self._wake)
+        self.source_watch = SourceWatch(self.topology, cluster)
+        self._host_watch = HostWatch(self.topology, cluster, self.source_watch, self._wake)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
@@ -350,7 +357,7 @@ class FailoverController:
     # The thread
 
     def _lead(self, leader_term: LeaderTerm) -> None:
-        with self._watch.running(leader_term):
+        with self._watch.running(leader_term), self._host_watch.running():
             while not self.thread.is_over(leader_term):
                 self._manage(leader_term)
 
@@ -364,7 +371,7 @@ class FailoverController:
         if self.topology.metadata.cluster_uuid:
             with (
                 contextlib.suppress(ConfigError),
-                self.topology.polling(leader_term),
+                self.topology.polling(leader_term, self.source_watch.unreachable_for(self.topology.source())),
                 routing_reads(self.topology, leader_term),
             ):
                 self._reconcile(leader_term)

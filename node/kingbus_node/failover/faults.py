@@ -20,6 +20,7 @@ from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.store.metadata import Changes, Metadata, Probation
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.keepalive import PROBE_INTERVAL
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -29,6 +30,8 @@ _TIME_TO_PROBE: Final = 0.7
 """Seconds that must be left of the wait after a crash for a candidate to try the address. A promotion would have to
 wait for an attempt that is still running.
 """
+_TIME_TO_CONFIRM: Final = 1.5
+"""Seconds after ``host_down_after`` by which the voters have confirmed that a host is down, if they ever will."""
 
 
 class Kind(Enum):
@@ -49,7 +52,7 @@ class Fault:
     kind: Kind
     text: str
     left: float  # seconds until an automatic failover is due
-    is_crash: bool = False  # the source is down, and gets only `crashed_after`
+    is_seen_down: bool = False  # it has crashed, or its host is down. That needs no candidate's opinion
 
 
 def source_fault(seen: Observation) -> Fault | None:
@@ -69,8 +72,8 @@ def _unreachable(seen: Observation) -> Fault | None:
     poll = seen.poll(source)
     if seen.reader.is_receiving or not (seen.is_source_overdue or seen.why_not_source()):
         return None
-    if (crash := _crashed(seen)) is not None:
-        return crash
+    if (fault := _crashed(seen) or _host_down(seen)) is not None:
+        return fault
     long_wait = max(limits.after, limits.stalled_after)
     wait = limits.after if candidates_can_probe(seen) or (outage is not None and outage.has_left) else long_wait
     if outage is not None and (outage.is_replaced or (seen.has_other_history and seen.why_not_source())):
@@ -92,7 +95,41 @@ def _crashed(seen: Observation) -> Fault | None:
     if outage is None or not outage.was_vacant or outage.may_be_running or outage.is_replaced:
         return None
     remaining = crash_wait(seen.config, seen.metadata) - seen.crashed_for
-    return Fault(Kind.DOWN, f"{seen.source} has crashed", remaining, is_crash=True)
+    return Fault(Kind.DOWN, f"{seen.source} has crashed", remaining, is_seen_down=True)
+
+
+def _host_down(seen: Observation) -> Fault | None:
+    """Return a fault if no voter has had a packet from the source's host for ``host_down_after``."""
+    limits = seen.config.source.failover
+    silence = seen.host_silence
+    if silence is None or limits.host_down_after is None or silence.confirmed < limits.host_down_after:
+        return None
+    if seen.outage is not None and seen.outage.found in (Found.SOURCE, Found.REFUSAL):
+        return None  # it takes new connections, so only the voters' sessions are cut off
+    remaining = host_down_wait(seen.config, seen.metadata) - silence.confirmed
+    text = f"the host of {seen.source} has sent no packet for {silence.confirmed:.0f} s"
+    return Fault(Kind.DOWN, text, remaining, is_seen_down=True)
+
+
+def host_down_wait(config: Config, metadata: Metadata) -> float:
+    """Return the seconds for which an automatic failover would now wait for a host that sends no packet.
+
+    A network that keeps failing for a few seconds would move the source back and forth. So after two such failovers in
+    a row, the host gets ``after``.
+    """
+    limits = config.source.failover
+    if limits.host_down_after is None or metadata.probation.failovers >= MAX_FUTILE_FAILOVERS:
+        return limits.after
+    return min(limits.host_down_after, limits.after)
+
+
+def may_be_host_down(seen: Observation) -> bool:
+    """Return whether the source's host is down, or the voters are about to say whether it is."""
+    wait = seen.config.source.failover.host_down_after
+    silence = seen.host_silence
+    if silence is None or wait is None:
+        return False
+    return silence.at_leader < wait + _TIME_TO_CONFIRM or _host_down(seen) is not None
 
 
 def crash_wait(config: Config, metadata: Metadata) -> float:
@@ -234,8 +271,10 @@ def automatic_target(seen: Observation) -> Address | None:
             Obstacle.FUTILE: CommandRejected(f"{fault.text}, and the last failovers did not help", advice=remove_cause),
         }
         raise refusals[obstacle]
+    if _host_down(seen) is not None:
+        return seen.best_of(at for at in seen.promotable() if _has_answered_in_silence(seen, at))
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
-        needs_probe = fault.kind is Kind.DOWN and not fault.is_crash and candidates_can_probe(seen)
+        needs_probe = fault.kind is Kind.DOWN and not fault.is_seen_down and candidates_can_probe(seen)
         if (outage := seen.outage) is None or (needs_probe and outage.candidate_reaches is None):
             return None
         if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
@@ -244,11 +283,19 @@ def automatic_target(seen: Observation) -> Address | None:
     return seen.best_of(ready)
 
 
+def _has_answered_in_silence(seen: Observation, candidate: Address) -> bool:
+    """Return whether a candidate was polled after the source's host had missed a probe. Otherwise it may be on the same
+    host or in the same zone, and be lost too.
+    """
+    assert seen.host_silence is not None
+    return seen.poll(candidate).age < seen.host_silence.at_leader - PROBE_INTERVAL
+
+
 def probation_changes(seen: Observation, fault: Fault) -> Changes:
     """Return the change that counts an automatic failover. It has helped once the next source has taken commits for a
     minute, and for longer than a crash loop took.
     """
-    if not (fault.kind.may_recur or fault.is_crash):
+    if not (fault.kind.may_recur or fault.is_seen_down):
         return {}
     restarts = seen.recent_restarts() or [0]
     seconds = max(_PROBATION, restarts[-1] - restarts[0])

@@ -33,7 +33,7 @@ def announce_failover(
         return Metadata.next_failover.to(None)
     former = seen.source
     poll = seen.poll(seen.source)
-    if fault is not None and (fault.kind is not Kind.DOWN or (fault.is_crash and not is_switchover)):
+    if fault is not None and (fault.kind is not Kind.DOWN or (fault.is_seen_down and not is_switchover)):
         reason = shorten(fault.text, _MAX_REASON)
     elif is_switchover:
         reason = "the source was unreachable, and came back during the promotion"

@@ -163,9 +163,10 @@ class _Poller:
         may_change: MayChange,
         is_comparable: IsComparable,
         connections: Connections,
+        missed_for: float = 0.0,
     ) -> None:
         self._connect = connections.as_admin
-        self.last_poll = LastPoll(at=runtime.monotonic())
+        self.last_poll = LastPoll(at=runtime.monotonic() - missed_for)
         self._may_change = may_change
         self._is_comparable = is_comparable
         self._endpoint = endpoint
@@ -381,13 +382,15 @@ class ServerMonitor:
         may_change: MayChange,
         is_comparable: IsComparable,
         connections: Connections,
+        missed_for: Mapping[Address, float],
     ) -> None:
-        """Start polling ``settings.servers``."""
+        """Start polling ``settings.servers``. `missed_for`: the seconds for which some have been unreachable."""
         self._start = partial(
             _Poller, log=log, may_change=may_change, is_comparable=is_comparable, connections=connections
         )
-        self._pollers: Mapping[Address, _Poller] = {}
-        self.update(settings)
+        self._pollers: Mapping[Address, _Poller] = {
+            server: self._start(server, settings, missed_for=missed_for.get(server, 0.0)) for server in settings.servers
+        }
 
     def update(self, settings: SourceSettings) -> None:
         """Poll ``settings.servers`` from now on. Those that stay keep their polls, so protection does not lapse."""

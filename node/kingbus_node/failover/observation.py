@@ -22,7 +22,7 @@ from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.parallel_safety import Hazard
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.outage import Outage
+from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
 from kingbus_node.failover.protection import (
     Reason,
@@ -59,8 +59,9 @@ class Observation:
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
     outage: Outage | None = None  # of `source`
     stale_logins: Mapping[str, str] = field(default_factory=dict)  # see `failover.logins`
-    crashed_for: float | None = None  # seconds since `failover.crash_watch` has seen `source` crash
-    is_behind_proxy: bool = False  # so `failover.crash_watch` cannot see `source` crash
+    crashed_for: float | None = None  # seconds since `failover.source_watch` has seen `source` crash
+    host_silence: HostSilence | None = None  # of `source`
+    is_behind_proxy: bool = False  # so `failover.source_watch` cannot watch `source`
 
     @property
     def metadata(self) -> Metadata:
@@ -113,10 +114,10 @@ class Observation:
 
     @property
     def is_source_overdue(self) -> bool:
-        """Whether the source has missed a poll. While its dump is silent too, it gets only `Failover.patience`."""
+        """Whether the source has missed a poll. While no dump arrives either, it gets only `Failover.patience`."""
         poll = self.poll(self.source)
-        is_dump_silent = self.reader.state is SourceState.CONNECTED and self.reader.is_silent
-        return poll.is_overdue or (is_dump_silent and poll.age > self.config.source.failover.patience)
+        is_dump_missing = self.reader.state is not SourceState.STOPPED and not self.reader.is_receiving
+        return poll.is_overdue or (is_dump_missing and poll.age > self.config.source.failover.patience)
 
     def is_acknowledging(self, source: Address) -> bool:
         reader = self.reader

@@ -1,4 +1,7 @@
-"""The answers of the nodes and a candidate about a source that the leader has lost. `failover.outage_watch` asks."""
+"""The answers of the nodes and a candidate about a source that the leader has lost.
+
+`failover.outage_watch` and `failover.host_watch` ask.
+"""
 
 from __future__ import annotations
 
@@ -45,3 +48,12 @@ class Outage:
     def may_be_running(self) -> bool:
         """Whether the source may still serve its clients, although the cluster cannot acknowledge their commits."""
         return not self.is_replaced and (self.found in (Found.SOURCE, Found.REFUSAL) or bool(self.candidate_reaches))
+
+
+@dataclass(frozen=True, slots=True)
+class HostSilence:
+    """The seconds for which the source's host has sent no packet, once it has missed a probe of the leader."""
+
+    source: Address
+    at_leader: float
+    confirmed: float  # at a majority of the voters, and at every other one that can tell

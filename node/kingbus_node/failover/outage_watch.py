@@ -27,8 +27,7 @@ from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, S
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.managed.mysql import USUAL_PROBE_SECONDS
 from kingbus_node.dbserver.same_server import read_key_like
-from kingbus_node.failover.crash_watch import CrashWatch
-from kingbus_node.failover.faults import crash_wait_left, is_gone, probing_candidate
+from kingbus_node.failover.faults import crash_wait_left, is_gone, may_be_host_down, probing_candidate
 from kingbus_node.failover.monitor import OVERDUE, lost_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
@@ -78,7 +77,6 @@ class OutageWatch:
         self._topology = topology
         self._cluster = cluster
         self._ingest = ingest
-        self._crashes = CrashWatch(topology, ingest)
         self._recheck_at = 0.0
         self._reset()
         topology.connections.answer_nodes(cluster, _REACH_RPC, self._handle_reach)
@@ -100,7 +98,6 @@ class OutageWatch:
         def run_round() -> None:
             self._watch(leader_term)
             self._recheck_nodes(leader_term)
-            self._crashes.keep_session(leader_term)
 
         with repeating("outage-watch", _INTERVAL, run_round):
             yield
@@ -153,7 +150,7 @@ class OutageWatch:
 
     def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> Outage:
         """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
-        voters = [m for m in self._cluster.members() if m.role == "voter"]
+        voters = [member for member in self._cluster.members() if member.votes]
         others = [voter for voter in voters if voter.reachable and not voter.leader]
         asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in others]
         found = self._look(source)
@@ -196,7 +193,7 @@ class OutageWatch:
             if (reaches := probe.result()) is not None:
                 self._candidate_reaches, self._probe_at = reaches, runtime.monotonic() + _ASK_AGAIN_SLOWLY
         is_due = self._probe is None and self._candidate_reaches is not False and runtime.monotonic() >= self._probe_at
-        if is_due and (candidate := probing_candidate(seen)) is not None:
+        if is_due and not may_be_host_down(seen) and (candidate := probing_candidate(seen)) is not None:
             self._probe = in_thread(_QUESTION, partial(self._try_from, candidate, seen.source, _probe_timeout(seen)))
 
     def _try_from(self, candidate: Address, source: Address, timeout: int | None) -> bool | None:

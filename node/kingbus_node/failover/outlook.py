@@ -22,6 +22,7 @@ from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.estimate import failover_seconds
 from kingbus_node.failover.faults import (
+    MAX_FUTILE_FAILOVERS,
     Fault,
     Kind,
     Obstacle,
@@ -145,7 +146,7 @@ def warnings(seen: Observation) -> Iterator[Text]:
             yield Message(f"{endpoint} ", describe_cascade_risk(endpoint))
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
-    if text := _describe_suspended_crash_wait(seen):
+    if text := _describe_suspended_short_waits(seen):
         yield text
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
@@ -157,19 +158,21 @@ def warnings(seen: Observation) -> Iterator[Text]:
         yield from stale
 
 
-def _describe_suspended_crash_wait(seen: Observation) -> str:
+def _describe_suspended_short_waits(seen: Observation) -> str:
     limits = seen.config.source.failover
-    if limits.mode != "automatic" or limits.crashed_after is None:
-        return ""
-    if expected_crash_wait(seen) <= limits.crashed_after:
+    waits = {"crashed_after": limits.crashed_after, "host_down_after": limits.host_down_after}
+    keys = [f"source.failover.{key}" for key, wait in waits.items() if wait is not None and wait < limits.after]
+    if limits.mode != "automatic" or not keys:
         return ""
     if seen.is_behind_proxy:
         return (
-            f"the leader reaches {seen.source} through a proxy, or a NAT that changes ports, so a crash would get the "
-            "wait of source.failover.after. Connect the nodes directly, or remove source.failover.crashed_after"
+            f"the leader reaches {seen.source} through a proxy, or a NAT that changes ports, so a failover would get "
+            f"the wait of source.failover.after. Connect the nodes directly, or remove {' and '.join(keys)}"
         )
+    if seen.metadata.probation.failovers < MAX_FUTILE_FAILOVERS:
+        return ""
     return (
-        "there were two failovers in a row, so a crash would now get the wait of source.failover.after. That ends "
+        "there were two failovers in a row, so the next one would get the wait of source.failover.after. That ends "
         f"once {seen.source} has taken commits for {seen.metadata.probation.seconds} s"
     )
 

@@ -23,7 +23,7 @@ from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
-from kingbus_node.failover.outage import Outage
+from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.unused_domains import DomainFinder
@@ -49,6 +49,7 @@ _POLL_WAIT: Final = 3.0
 _COMMIT_TIMEOUT: Final = 10.0
 _BARRIER_TIMEOUT: Final = 2.0
 _ROUND_WAIT: Final = 5.0
+_MAX_HEAD_START: Final = 5.0
 _REPOINT_WAIT: Final = 20.0
 _REPOINT_POLL_INTERVAL: Final = 0.1
 
@@ -85,6 +86,7 @@ class Topology:
         self._repoint_locks: dict[Address, runtime.Lock] = {}
         self._repoint_failures: dict[Address, str] = {}  # see `Observation`
         self._outage: Outage | None = None
+        self._host_silence: HostSilence | None = None
         self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
         self._behind_proxy: Address | None = None  # the source, if its crash cannot be seen
         self._hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
@@ -150,12 +152,17 @@ class Topology:
     # Observing
 
     @contextlib.contextmanager
-    def polling(self, leader_term: LeaderTerm) -> Iterator[None]:
-        """Poll the servers for the duration of the block. Raises ConfigError."""
+    def polling(self, leader_term: LeaderTerm, unreachable_for: float) -> Iterator[None]:
+        """Poll the servers for the duration of the block. Raises ConfigError.
+
+        `unreachable_for`: the seconds for which this node has missed the source already. They count towards its waits.
+        """
+        # The source may have come back unseen, so only about as much counts as an election can have cost.
+        missed = {self.source(): min(unreachable_for, _MAX_HEAD_START)}
         is_comparable = partial(self._is_comparable, leader_term)
         with self._monitor_lock:
             self._monitor = monitor = ServerMonitor(
-                self.settings(), self._log, self._may_change, is_comparable, self._connections
+                self.settings(), self._log, self._may_change, is_comparable, self._connections, missed
             )
         try:
             yield
@@ -218,6 +225,7 @@ class Topology:
         members = self._cluster.members()
         source = first_endpoint(config, state.metadata)
         outage = self._outage
+        silence = self._host_silence
         return Observation(
             config=config,
             polls={
@@ -228,12 +236,13 @@ class Topology:
             source=source,
             reader=self._ingest.status(),
             nodes=node_addresses(members, self._cluster.info_of, config.raft.isolation),
-            has_other_voter=any(member.role == "voter" and not member.leader for member in members),
+            has_other_voter=any(member.votes and not member.leader for member in members),
             filtered_users=frozenset(self._filtered_users()),
             repoint_failures=self._repoint_failures.copy(),
             outage=outage if outage is not None and outage.source == source else None,
             stale_logins=self._stale_logins(),
             crashed_for=self._crashed_for(source, polls.get(source)),
+            host_silence=silence if silence is not None and silence.source == source else None,
             is_behind_proxy=self._behind_proxy == source,
         )
 
@@ -321,6 +330,14 @@ class Topology:
         """Remember that the source has just crashed, and poll it at once."""
         self._crashed_at = {source: runtime.monotonic()}
         self.poll_now(source)
+
+    def clear_crash(self) -> None:
+        """Forget the last crash, because the source runs again."""
+        self._crashed_at = {}
+
+    def note_host_silence(self, silence: HostSilence | None) -> None:
+        """Remember for how long the source's host has sent no packet. None: it answers, or that is not known."""
+        self._host_silence = silence
 
     def note_proxy(self, source: Address | None) -> None:
         """Remember the source that this node reaches through a proxy. None: it has a direct connection."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+
 from kingbus_node.cluster.filtered_replicas import find_doubt
 
 from .dba import run_command
@@ -58,8 +60,8 @@ def pause_server(world):
         world.disturb(f"{server.name} runs again")
 
 
-def crash_node(world):
-    if (node := _node(world)).is_running:
+def crash_node(world, node=None):
+    if (node := node or _node(world)).is_running:
         node.process.is_dead = True
         node.set_term(None)
         world.disturb(f"{node.name} crashes")
@@ -93,12 +95,58 @@ def cut_network(world):
             ([world.leader.name, world.source.name], nodes + servers),
         ]
     )
+    with _cut(world, one, others):
+        _last(world)
+
+
+@contextmanager
+def _cut(world, one, others):
     world.network.cuts.append(cut := (one, [name for name in others if name not in one]))
     text = " and ".join(map("/".join, cut))
     world.disturb(f"the network between {text} fails")
-    _last(world)
+    yield
     world.network.cuts.remove(cut)
     world.disturb(f"the network between {text} works again")
+
+
+def _sites(world):
+    """Return the names in each site, in any order. Each site has a node, and the server with that node's number."""
+    names = [member.name for member in (*world.nodes, *world.servers)]
+    sites = [[name for name in names if name.endswith(number)] for number in "123"]
+    return world.random.sample(sites, len(sites))
+
+
+def lose_site(world):
+    """The source's site is lost most often, and the leader often with it. Half the time, it loses power."""
+    sites = _sites(world)
+    site = world.random.choice([*sites, *(2 * [one for one in sites if world.source.name in one])])
+    node = next(node for node in world.nodes if node.name in site)
+    if world.random.random() < 0.5:
+        world.raft.transfer(world.leader, node)
+        world.scheduler.sleep(world.random.random() * 2)
+    with _cut(world, site, [name for one in sites for name in one]):
+        has_power = world.random.random() < 0.5
+        servers = [server for server in world.servers if server.name in site and server.is_up and not has_power]
+        for server in servers:
+            server.crash()
+            world.disturb(f"{server.name} loses power")
+        world.scheduler.sleep(world.random.uniform(0, 3))
+        if has_power:
+            _last(world)
+        else:
+            crash_node(world, next(node for node in world.nodes if node.name in site))
+        for server in servers:
+            server.start()
+
+
+def flap_link(world):
+    """Cut the link between two sites, or those of one site, up to four times."""
+    one, second, third = _sites(world)
+    others = world.random.choice((second, second + third))
+    for _ in range(world.random.randint(1, 4)):
+        with _cut(world, one, others):
+            world.scheduler.sleep(world.random.uniform(0.2, 4))
+        world.scheduler.sleep(world.random.uniform(0.1, 2))
 
 
 def turn_semi_sync_off(world):
@@ -206,7 +254,7 @@ def rejoin(world):
 def draw_configuration(random, servers):
     mode = random.choice(("automatic", "automatic", "manual"))
     rejoin = random.choice(("rewind", "rewind", "clean", "manual"))
-    return configuration(servers, mode, rejoin, crashed_after=random.choice((0, 0.3, 0.3, None)))
+    return configuration(servers, mode, rejoin, random.choice((0, 0.3, 0.3, None)), random.choice((2, 2, None)))
 
 
 def reconfigure(world):
@@ -222,11 +270,12 @@ def reconfigure(world):
 def describe(config):
     failover = config.source.failover
     text = f"{len(config.source.servers)} servers, {failover.mode}, rejoin {failover.rejoin}"
-    return text if failover.crashed_after is None else f"{text}, {failover.crashed_after:g} s after a crash"
+    waits = {"a crash": failover.crashed_after, "a host's last packet": failover.host_down_after}
+    return ", ".join([text, *(f"{wait:g} s after {event}" for event, wait in waits.items() if wait is not None)])
 
 
 _REPLICA_FAULTS = (filter_replica, write_on_replica, slow_down_replica, fail_transaction)
 _SERVER_FAULTS = (crash_server, crash_with_lossy_flush, lose_server, cut_network, turn_semi_sync_off)
-CAUSES = (*_SERVER_FAULTS, *_REPLICA_FAULTS, promote, promote, promote, drain)
+CAUSES = (*_SERVER_FAULTS, *_REPLICA_FAULTS, lose_site, lose_site, flap_link, promote, promote, promote, drain)
 """These make the leader act."""
 FAULTS = (*CAUSES, pause_server, crash_node, pause_node, transfer_leadership, transfer_leadership, rejoin, reconfigure)

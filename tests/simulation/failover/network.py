@@ -9,16 +9,18 @@ from types import SimpleNamespace
 
 from unit.failover.observations import ENFORCED, MYSQL
 
-from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Unanswered
+from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Stopped, Unanswered
 from kingbus_node.dbserver.executor import RealExecutor
 from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
+from kingbus_node.dbserver.managed.crashes import BehindProxy
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.upstream import upstream_of
+from kingbus_node.util.keepalive import PROBE_INTERVAL
 
 from . import sql
 from .scheduler import Event
@@ -128,6 +130,38 @@ class Session(RealExecutor):
             raise Disconnected("lost the connection")
         if errors:
             raise errors[0]
+
+
+class WatchSession(Session):
+    """The session of `failover.source_watch`. The kernel of a server that hangs still answers its probes."""
+
+    def __init__(self, network, origin, server):
+        super().__init__(network, origin, server)
+        if server.name in network.proxied:
+            raise BehindProxy("it sees another port")
+        self._heard_at = self._scheduler.now
+        self._probe()
+
+    @property
+    def _is_open(self):
+        return self.network.is_open(self.origin, self.server.name)
+
+    def _probe(self):
+        if not self._is_closed:
+            self._scheduler.later(PROBE_INTERVAL, self._probe)
+            if self._is_open:
+                self._heard_at = self._scheduler.now
+
+    def host_silence(self):
+        silence = self._scheduler.now - self._heard_at
+        return silence if silence > PROBE_INTERVAL else 0.0
+
+    def await_crash(self, keep_waiting):
+        while not self._scheduler.wait_until(lambda: self.is_lost and self._is_open, 1):
+            if not keep_waiting():
+                raise Stopped("stopped")
+        if not self.is_reset:
+            raise Disconnected("lost the connection")
 
 
 def _upstream(server):

@@ -9,8 +9,6 @@ from kingbus_node.api.failover import RejoinState
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.rpc import RpcError
 from kingbus_node.config.live import LiveConfig
-from kingbus_node.dbserver.errors import Disconnected, Stopped
-from kingbus_node.dbserver.managed.crashes import BehindProxy
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE
 from kingbus_node.failover.rejoin_decisions import RejoinDecision
@@ -19,12 +17,14 @@ from kingbus_node.healing.rewind_process import RewindProcess
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.util.addresses import Address
 
-from .network import Session
+from .network import Session, WatchSession
 from .reader import Reader, Switcher
 from .scheduler import Process
 
 
 class Node:
+    role = "voter"
+
     def __init__(self, world, name):
         self.world, self.name, self.address, self.process = world, name, name, Process(name)
         self.state, self.term, self.contact = world.raft.state, None, -math.inf
@@ -36,6 +36,7 @@ class Node:
         self._threads = self.controller.thread, Healer(self.controller.topology, self).thread
         for thread in self._threads:
             world.scheduler.spawn(thread.start, self.process)
+        world.scheduler.spawn(self.controller.source_watch.start, self.process)
 
     @property
     def is_running(self):
@@ -59,6 +60,8 @@ class Node:
 
     # As `Cluster`
 
+    is_voter = True
+
     def leader_term(self):
         if self.term is None:
             raise NotLeaderError(None)
@@ -67,7 +70,7 @@ class Node:
     def members(self):
         if self._members[0] != self.world.disturbances:
             members = [
-                MemberStatus(node.name, node.name, "voter", False, 0, node is self, self._reaches(node))
+                MemberStatus(node.name, node.name, node.role, False, 0, node is self, self._reaches(node))
                 for node in self.world.nodes
             ]
             self._members = self.world.disturbances, members
@@ -90,16 +93,8 @@ class Node:
     def as_reader(self, endpoint, _settings, timeout):
         return closing(Session(self.world.network, self.name, self.world.network.servers[endpoint], timeout))
 
-    def await_crash(self, endpoint, _settings, keep_waiting):
-        network = self.world.network
-        session = Session(network, self.name, network.servers[endpoint])
-        if session.server.name in network.proxied:
-            raise BehindProxy("it sees another port")
-        while not self.world.scheduler.wait_until(lambda: session.is_lost, 1):
-            if not keep_waiting():
-                raise Stopped("stopped")
-        if not (session.is_reset and network.is_open(self.name, session.server.name)):
-            raise Disconnected("lost the connection")
+    def as_watcher(self, endpoint, _settings, _identity):
+        return closing(WatchSession(self.world.network, self.name, self.world.network.servers[endpoint]))
 
     def answer_nodes(self, _cluster, kind, handler):
         self._handlers[kind] = handler

@@ -96,6 +96,18 @@ class Script(World):
         for node in self.nodes:
             node.live.replace(self.config)
 
+    def set_waits(self, **waits):
+        """Set the waits of source.failover, and return once the nodes watch the source and no commit is waiting."""
+        self.configure(**{"after": 10, "stalled_after": 30, "crashed_after": 1, **waits})
+        self.leader._reader.resume()  # the real reader reconnects by itself, for the new heartbeat period
+        self.sleep()
+        self.wait(lambda: not self.db1.waiting)
+
+    def seconds_until_replaced(self, former):
+        started = self.scheduler.now
+        self.wait(lambda: self.route not in (None, former), 60)
+        return self.scheduler.now - started
+
     def change_leader(self):
         self.raft.transfer(self.leader, next(node for node in self.nodes if node is not self.leader))
 

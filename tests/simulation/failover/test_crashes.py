@@ -10,64 +10,52 @@ from kingbus_node.store.metadata import Metadata, Probation
 from .scripting import BOTH, simulated
 
 
-def set_waits(world, **waits):
-    world.configure(**{"after": 10, "stalled_after": 30, "crashed_after": 1, **waits})
-    world.sleep()
-    world.wait(lambda: not world.db1.waiting)
-
-
-def seconds_until_replaced(world, former):
-    started = world.scheduler.now
-    world.wait(lambda: world.route not in (None, former), 60)
-    return world.scheduler.now - started
-
-
 @simulated(BOTH, mode="automatic")
 def test_crashed_source_is_replaced_after_the_short_wait(world):
-    set_waits(world)
+    world.set_waits()
     world.crash(world.db1)
-    assert 1 <= seconds_until_replaced(world, world.db1) < 1.8
+    assert 1 <= world.seconds_until_replaced(world.db1) < 1.8
     assert world.metadata.probation.failovers == 1
 
 
 @simulated(BOTH, mode="automatic")
 def test_source_that_has_shut_down_keeps_the_long_wait(world):
-    set_waits(world)
+    world.set_waits()
     world.db1.shut_down()
     world.disturb("db1 shuts down")
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
     assert world.metadata.probation.failovers == 0
 
 
 @simulated(mode="automatic")
 def test_crash_keeps_the_long_wait_without_the_setting(world):
-    set_waits(world, crashed_after=None)
+    world.set_waits(crashed_after=None)
     world.crash(world.db1)
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
 
 
 @simulated(mode="automatic")
 def test_earlier_crash_does_not_shorten_the_wait_after_a_shutdown(world):
-    set_waits(world, crashed_after=5)
+    world.set_waits(crashed_after=5)
     world.restart(world.db1)
     world.commit()
     world.wait(lambda: not world.db1.waiting)
     world.db1.shut_down()
     world.disturb("db1 shuts down")
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
 
 
 @simulated(mode="automatic")
 def test_crash_that_only_the_leader_can_confirm_keeps_the_long_wait(world):
-    set_waits(world)
+    world.set_waits()
     world.cut(world.db1.name, world.nodes[1:])
     world.crash(world.db1)
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
 
 
 @simulated(mode="automatic")
 def test_reset_does_not_replace_a_source_that_the_candidate_reaches(world):
-    set_waits(world)
+    world.set_waits()
     world.network.rejecting.add(world.db1.name)
     world.db1.written.notify_all()
     world.disturb("a firewall rejects the nodes")
@@ -82,52 +70,51 @@ def test_reset_does_not_replace_a_source_that_the_candidate_reaches(world):
 
 @simulated(mode="automatic")
 def test_candidate_that_hears_nothing_hardly_delays_the_failover_after_a_crash(world):
-    set_waits(world)
+    world.set_waits()
     world.cut(world.db1.name, [world.db2])
     world.crash(world.db1)
-    assert seconds_until_replaced(world, world.db1) < 1.8
+    assert world.seconds_until_replaced(world.db1) < 1.8
 
 
 @simulated(BOTH, mode="automatic")
 def test_source_behind_a_proxy_keeps_the_long_wait_and_status_says_so(world):
     world.network.proxied.add(world.db1.name)
-    set_waits(world)
+    world.set_waits()
     (warning,) = world.controller.view().warnings
     assert "through a proxy" in warning
     assert failover_seconds(world.controller.topology.observe()) > 10
     world.crash(world.db1)
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
 
 
 @simulated(BOTH, mode="automatic")
 def test_short_wait_holds_if_the_crashed_sources_address_falls_silent(world):
-    set_waits(world, crashed_after=5)
+    world.set_waits(crashed_after=5)
     world.crash(world.db1)
     world.sleep(0.5)
     world.cut(world.db1.name, [*world.nodes, world.db2])
-    assert seconds_until_replaced(world, world.db1) < 5.3
+    assert world.seconds_until_replaced(world.db1) < 5.3
 
 
 @simulated(BOTH, mode="automatic")
 def test_third_crash_in_a_row_gets_the_long_wait(world):
-    set_waits(world)
+    world.set_waits()
     assert not world.controller.view().warnings
     world.record(Metadata.probation.to(Probation(2, 60)))
     (warning,) = world.controller.view().warnings
     assert "source.failover.after" in warning
     world.crash(world.db1)
-    assert seconds_until_replaced(world, world.db1) > 9
+    assert world.seconds_until_replaced(world.db1) > 9
 
 
 @pytest.mark.parametrize("after", [1, 2, 3, 5, 7, 10])
 @simulated(mode="automatic")
 def test_frozen_source_is_replaced_within_two_seconds_of_the_setting(world, after):
-    set_waits(world, after=after)
-    world.leader._reader.resume()  # the real reader reconnects by itself, for the new heartbeat period
+    world.set_waits(after=after)
     world.commit()
     world.db1.is_paused = True
     world.disturb("db1 hangs")
-    assert after - 1 <= seconds_until_replaced(world, world.db1) <= after + 2
+    assert after - 1 <= world.seconds_until_replaced(world.db1) <= after + 2
 
 
 @simulated(BOTH)

@@ -25,10 +25,10 @@ _TICK = 0.1
 
 
 @cache
-def configuration(servers, mode, rejoin, crashed_after=None):
+def configuration(servers, mode, rejoin, crashed_after=None, host_down_after=None):
     """The waits are the shortest that are allowed, because virtual time costs CPU time too."""
     failover = {"mode": mode, "rejoin": rejoin, "after": 1, "stalled_after": 5, "max_read_lag": 3}
-    failover["crashed_after"] = crashed_after
+    failover |= {"crashed_after": crashed_after, "host_down_after": host_down_after}
     failover["candidates"] = [f"db{number}:3306" for number in range(2, servers + 1)]
     source = {"endpoints": ["db1:3306"], "user": "kingbus", "failover": failover}
     return Config.model_validate(

@@ -55,7 +55,7 @@ def start_polling(monkeypatch, server, state, is_comparable=lambda *_: True, **l
     connections = SimpleNamespace(as_admin=lambda *_: server)
     monkeypatch.setattr(monitor, "_INTERVAL", 0.001)
     settings, log = SimpleNamespace(servers=[DB2]), SimpleNamespace(state=state, **log_methods)
-    return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable, connections))
+    return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable, connections, {}))
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,7 @@ def test_promotion_tries_a_source_again_whose_last_poll_failed(error):
     assert old is (None if error else leader.server)
 
 
-@pytest.mark.parametrize(("role", "has_other_voter"), [("voter", True), ("witness", False), ("learner", False)])
+@pytest.mark.parametrize(("role", "has_other_voter"), [("voter", True), ("witness", True), ("learner", False)])
 def test_only_a_node_that_would_be_asked_about_the_source_counts_for_an_automatic_failover(role, has_other_voter):
     leader = Leader({})
     leader.members = [member("n3", leader=True), member("n1", role=role)]

@@ -48,7 +48,7 @@ from kingbus_node.dbserver.errors import (
     Unanswered,
 )
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.util import pem, runtime, text_files
+from kingbus_node.util import keepalive, pem, runtime, text_files
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.server_text import cut_error
 from kingbus_node.util.tls_errors import clear_tls_errors
@@ -652,23 +652,31 @@ class ServerConnection(Queries):
     def is_reset_during(self, sql: str, keep_waiting: Callable[[], bool]) -> bool:
         """Run a statement that has no result, and return whether the connection was reset before the reply. Meanwhile
         the first byte of the next command lies unread in the server's socket. Raises Stopped unless `keep_waiting`.
+        There is no timeout.
         """
         client = self._client
-        deadline = time.monotonic() + self.timeout
         try:
             client.send_query(sql.encode())
             client.begin_command()
             while not client.is_readable(_WAIT_INTERVAL):
                 if not keep_waiting():
                     raise Stopped("stopped while waiting for a statement")
-                if time.monotonic() > deadline:
-                    raise Unanswered(f"no answer within {self.timeout:g} s")
             if client.is_reset():
                 return True
             client.read_reply()
         except pymysql.err.MySQLError as error:
             raise _statement_error(error) from error
         return False
+
+    def probe_host(self) -> None:
+        """Start the probes that `host_silence` needs."""
+        if (sock := self._client.open_socket) is not None:
+            keepalive.start_probes(sock)
+
+    def host_silence(self) -> float:
+        """Return the seconds for which the server's host has sent no packet: see `peer_silence`. Thread-safe."""
+        sock = self._client.open_socket
+        return 0.0 if sock is None else keepalive.peer_silence(sock)
 
     def ping(self, timeout: float) -> bool:
         """Return whether the server answers in time. If not, the connection stays open, and further calls only look

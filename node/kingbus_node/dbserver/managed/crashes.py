@@ -1,4 +1,4 @@
-"""Tells a server's crash from its shutdown, by the way in which one session ends.
+"""A session that tells a server's crash from its shutdown, and both from a host that is down.
 
 A server that shuts down ends each session in order, so the client gets a reply or a TCP FIN. When a process dies, the
 kernel closes its sockets, and resets those that have unread data (RFC 2525, section 2.17). So this session keeps the
@@ -7,13 +7,17 @@ server busy with a sleep, while one byte waits in its socket. A reset of it mean
 Nothing else shows the difference on both flavors: MariaDB closes its port, its sessions and its dumps within two
 milliseconds of a shutdown, and sends no message.
 
+The same session shows a host that sends no packet (`util.keepalive`). An idle one would not do for that: MySQL keeps
+those open for seconds into a shutdown, so a shutdown that a power-off cuts short would go unseen.
+
 A proxy ends the TCP connection itself. It may hide the server's reset, or send its own when it stops, so a session that
 passes through one proves nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
@@ -21,6 +25,7 @@ from kingbus_node.dbserver.client.connection import ServerConnection, brief_conn
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, admin_settings
 from kingbus_node.dbserver.reserved_connection import check_room
+from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.util.addresses import Address
 
 _SLEEP: Final = 5
@@ -32,19 +37,34 @@ class BehindProxy(ServerError):
     """A server whose crash cannot be seen, because the connection may end at a proxy."""
 
 
-def await_crash(endpoint: Address, settings: SourceSettings, keep_waiting: Callable[[], bool]) -> None:
-    """Return once the server's process has died. Raises ServerError if the session ends in any other way, and Stopped
-    soon after `keep_waiting` has returned False. Raises BehindProxy at once.
-    """
+class WatchSession:
+    def __init__(self, connection: ServerConnection) -> None:
+        self._connection = connection
+
+    def await_crash(self, keep_waiting: Callable[[], bool]) -> None:
+        """Return once the server's process has died. Raises ServerError if the session ends in any other way, and
+        Stopped soon after `keep_waiting` has returned False.
+        """
+        while not self._connection.is_reset_during(WATCH_STATEMENT, keep_waiting):
+            pass
+
+    def host_silence(self) -> float:
+        """Return the seconds for which the server's host has left packets unanswered, or 0. Thread-safe."""
+        return self._connection.host_silence()
+
+
+@contextlib.contextmanager
+def watch_session(endpoint: Address, settings: SourceSettings, identity: str) -> Iterator[WatchSession]:
+    """Log in to the server with this `ServerIdentity.key` for one block. Raises BehindProxy, or another ServerError."""
     with brief_connection(endpoint, admin_settings(settings), RESPONSE_TIMEOUT) as connection:
+        check_identity(connection, identity)
         check_room(connection)
         _refuse_proxy(connection)
         connection.query(f"SET SESSION long_query_time = {100 * _SLEEP}")  # keeps it out of the slow query log
         if connection.dialect.is_mariadb:
             connection.query("SET SESSION max_statement_time = 0")
-        connection.set_timeout(_SLEEP + RESPONSE_TIMEOUT)
-        while not connection.is_reset_during(WATCH_STATEMENT, keep_waiting):
-            pass
+        connection.probe_host()
+        yield WatchSession(connection)
 
 
 def _refuse_proxy(connection: ServerConnection) -> None:
