@@ -192,7 +192,7 @@ class Failover(_Section):
     ``crashed_after``: the same for a source whose process has crashed; None means ``after``.
     ``host_down_after``: seconds without any packet from the source's host before automatic failover; None means
     that only ``after`` and ``stalled_after`` apply.
-    ``stalled_after``: like ``after``, for a source that answers, but whose commits stand still, and for a silent MariaDB.
+    ``stalled_after``: like ``after``, for a source that answers but cannot commit, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """

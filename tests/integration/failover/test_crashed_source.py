@@ -1,4 +1,4 @@
-"""A crashed source is replaced after `crashed_after`. One that shuts down keeps the wait of `after`."""
+"""A crash gets the wait of `crashed_after`, a lost host that of `host_down_after`, and a shutdown that of `after`."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from contextlib import ExitStack
 import pytest
 from support.failover.crash_proxy import CrashProxy
 from support.failover.plain_restarts import is_watched, restart_source, start_topology, wait_commits, wait_settled
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.errors import Disconnected, ServerError, Stopped
+from kingbus_node.dbserver.client.connection import brief_connection
+from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError, Stopped
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.dbserver.managed.crashes import BehindProxy, await_crash
-from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.dbserver.managed.crashes import BehindProxy, watch_session
+from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 from kingbus_node.util.addresses import Address
@@ -45,14 +47,21 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
     server = pool.new_server(release, options).start()
     settings = settings_for(server, compression=[compression])
 
+    with brief_connection(settings.endpoints[0], settings, 60) as connection:
+        identity = read_identity(connection).key
+
+    def await_crash(endpoint, keep_waiting):
+        with watch_session(endpoint, settings, identity) as session:
+            session.await_crash(keep_waiting)
+
     def kill_session():
         session = server.value("SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%'")
         server.sql(f"KILL {session}")
 
     def watch_during(event):
         with ThreadPoolExecutor(1) as threads:
-            watching = threads.submit(await_crash, settings.endpoints[0], settings, lambda: True)
-            wait_until(lambda: is_watched(server), 60, "the statement to run", interval=0.1)
+            watching = threads.submit(await_crash, settings.endpoints[0], lambda: True)
+            wait_until(lambda: is_watched(server, nodes=1), 60, "the statement to run", interval=0.1)
             event()
             return watching.exception(60)
 
@@ -61,13 +70,15 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
     server.start()
     assert watch_during(server.kill) is None
     with pytest.raises(Disconnected):
-        await_crash(settings.endpoints[0], settings, lambda: True)
+        await_crash(settings.endpoints[0], lambda: True)
 
     server.start()
+    with pytest.raises(Refused), watch_session(settings.endpoints[0], settings, "server_id:99"):
+        pytest.fail("another server is watched")
     with pytest.raises(BehindProxy):
-        await_crash(Address("127.0.0.1", pool.proxy(server.port).port), settings, lambda: False)
+        await_crash(Address("127.0.0.1", pool.proxy(server.port).port), lambda: False)
     with pytest.raises(Stopped):  # it is watched through NAT
-        await_crash(Address("127.0.0.1", pool.add_proxy(CrashProxy(server)).port), settings, lambda: False)
+        await_crash(Address("127.0.0.1", pool.add_proxy(CrashProxy(server)).port), lambda: False)
 
 
 @pytest.mark.parametrize("release", [MARIADB, long(MYSQL), long(MYSQL_8_0), long("mariadb-11.8")])
@@ -87,6 +98,25 @@ def test_restart_keeps_the_source_and_a_crash_replaces_it(release, tmp_path):
         topology.wait_rejoined(source)
         assert ledger.lost_commits(candidate) == []
         assert topology.cluster.wait_leader().status()["last_failover"]["reason"].endswith("has crashed")
+
+
+@pytest.mark.parametrize("release", [MARIADB, long(MYSQL)])
+def test_source_whose_host_is_lost_with_the_leader_is_replaced(pool, release, tmp_path):
+    waits = {**NEW_CLUSTER_WAITS, "after": "1h", "stalled_after": "1h"}
+    stage = FailoverEnv.start(pool, release, tmp_path, mode="automatic", failover=waits, shows_crashes=True)
+    source, candidate = stage.servers
+    Ledger.create(source)
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
+        wait_commits(ledger)
+        wait_until(lambda: is_watched(source), 60, "the nodes to watch the source", interval=0.1)
+        leader = stage.cluster.wait_leader()
+        stage.proxy(source).lose_host()
+        leader.kill()
+        assert stage.wait_source(other_than=source) is candidate
+        source.kill()  # which ends the commits that wait there
+        wait_commits(ledger)
+    assert ledger.lost_commits(candidate) == []
+    assert "has sent no packet" in stage.cluster.wait_leader().status()["last_failover"]["reason"]
 
 
 @pytest.mark.parametrize("release", [MYSQL, long(MYSQL_8_0)])

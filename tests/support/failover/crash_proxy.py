@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
+from support.testbeds.packets import drop_packets
 from support.testbeds.proxy import CuttingProxy
 
 _POLL_INTERVAL = 0.02
@@ -34,6 +35,12 @@ class CrashProxy(CuttingProxy):
         self._closed.set()
         self._follower.join()
         super().close()
+
+    def lose_host(self) -> None:
+        """Let no packet pass any more, as if the server's host had lost power. It does not return."""
+        with self._lock:
+            for sock in (self._listener, *self._open):
+                drop_packets(sock)
 
     def _follow(self, server: Server) -> None:
         is_listening = True

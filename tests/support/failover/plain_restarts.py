@@ -23,11 +23,11 @@ def start_topology(release: str, directory: Path, cleanup: ExitStack) -> Failove
     return topology
 
 
-def is_watched(source: Server) -> bool:
-    """Return whether the leader would see the source crash, with seconds left before its next statement begins."""
-    watching = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%' AND TIME BETWEEN 1 AND 2"
+def is_watched(source: Server, nodes: int = 3) -> bool:
+    """Return whether all nodes would see the source crash, with a second left before the next statement of any."""
+    watching = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%' AND TIME <= 3"
     with suppress(OperationalError):  # a fence ends this session too
-        return bool(source.sql(watching))
+        return len(source.sql(watching)) >= nodes
     return False
 
 
@@ -46,7 +46,7 @@ def wait_settled(topology: FailoverTopology) -> Server:
         is_ready = view["promotion"] is None and all(candidate["able"] for candidate in view["candidates"])
         return source if is_ready and view["server"] == topology.name(source) else None
 
-    return wait_until(settled_source, 120, "a source that the leader watches", interval=0.3)
+    return wait_until(settled_source, 120, "a source that the nodes watch", interval=0.3)
 
 
 def restart_source(topology: FailoverTopology, ledger: Ledger) -> None:
