@@ -64,7 +64,7 @@ class HostWatch:
             self._reset()
             return
         voters = [member for member in self._cluster.members() if member.votes]
-        others = [voter for voter in voters if not voter.leader]
+        others = [voter for voter in voters if voter.address != self._cluster.address]
         if own >= wait - _ASK_BEFORE:
             for voter in others:
                 self._keep_asking(voter, source)

@@ -151,7 +151,7 @@ class OutageWatch:
     def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> Outage:
         """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
         voters = [member for member in self._cluster.members() if member.votes]
-        others = [voter for voter in voters if voter.reachable and not voter.leader]
+        others = [voter for voter in voters if voter.reachable and voter.address != self._cluster.address]
         asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in others]
         found = self._look(source)
         answers = [(voter, answer.result()) for voter, answer in asked]

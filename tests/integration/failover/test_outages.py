@@ -48,7 +48,7 @@ def failover_reason(stage):
     ("release", "how", "mode"),
     [
         (MYSQL, "hung", "automatic"),
-        (MARIADB, "full", "manual"),
+        long(MARIADB, "full", "manual"),
         long(MYSQL, "full", "automatic"),
         long(MYSQL_8_0, "hung", "manual"),
         long(MARIADB, "hung", "automatic"),

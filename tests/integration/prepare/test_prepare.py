@@ -160,6 +160,7 @@ def test_new_cluster_gets_the_short_wait_only_if_it_can_rewind(mariadbs, options
         candidate.sql("SET GLOBAL binlog_row_image = DEFAULT")
     failover = load(Path("cluster/kingbus.yaml"), {}).source.failover
     assert (failover.rejoin, failover.crashed_after) == (rejoin, crashed_after)
+    assert failover.host_down_after == (crashed_after and 2.5)
     manifests = "".join(path.read_text() for path in Path("cluster").glob("*/*.yaml"))
     assert ("rejoin: Rewind" in manifests, "crashedAfter: 1s" in manifests) == (rejoin == "rewind", bool(crashed_after))
     assert ("may read, change and drop every table" in output) == (rejoin == "rewind")

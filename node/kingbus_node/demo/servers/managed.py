@@ -27,7 +27,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.changes.prepare.crash_wait import CRASHED_AFTER, HOST_DOWN_AFTER
+from kingbus_node.jobs.changes.prepare.short_waits import SHORT_WAITS
 
 APPLICATION = "app"
 """An application account without a password. It has no replication or administrative privileges."""
@@ -48,7 +48,7 @@ PARALLEL_APPLY: Mapping[Flavor, Options] = {
     Flavor.MARIADB: {THREADS: MARIADB_THREADS, QUEUE: MARIADB_QUEUE},
 }
 """Options with which a candidate keeps pace, as after ``kingbus source prepare``."""
-NEW_CLUSTER_WAITS: Mapping[str, str] = {"crashed_after": CRASHED_AFTER, "host_down_after": HOST_DOWN_AFTER}
+NEW_CLUSTER_WAITS: Mapping[str, str] = SHORT_WAITS
 """The waits that ``kingbus source prepare`` writes into ``source.failover``."""
 
 

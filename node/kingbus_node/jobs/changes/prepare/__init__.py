@@ -9,7 +9,7 @@ missing.
 `preparation`      the order of the steps
 `sessions`         logs in, and refuses failover where a provider or a group has its own
 `configuration`    plans the nodes' configuration; `jobs.cluster_files.kubernetes` turns it into manifests
-`crash_wait`       the short wait after a crash, for a new cluster that can rewind its former source
+`short_waits`      the short waits for a failed source, for a new cluster that can rewind its former source
 `server_plan`      the settings that one server lacks
 `row_format`       binlog_format = ROW for all servers, and the parallel apply that depends on it
 `console`          the changes that need a provider's console, in that provider's words

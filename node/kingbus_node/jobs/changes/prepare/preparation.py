@@ -36,7 +36,6 @@ from kingbus_node.jobs.changes.prepare import (
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
 from kingbus_node.jobs.changes.prepare.console import console_lines, row_format_advice
-from kingbus_node.jobs.changes.prepare.crash_wait import plan_crash_wait
 from kingbus_node.jobs.changes.prepare.failover_advice import account_warnings
 from kingbus_node.jobs.changes.prepare.gtid_mode import WITHOUT_GTIDS, GtidChange
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
@@ -47,6 +46,7 @@ from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_fil
 from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
+from kingbus_node.jobs.changes.prepare.short_waits import plan_short_waits
 from kingbus_node.jobs.changes.prepare.undo_format import undo_format_note
 from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
 from kingbus_node.jobs.cluster_files import kubernetes
@@ -286,7 +286,7 @@ class _Preparation:
         self._check_source(reader)
         account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
         keys = {server.address: check.public_key(server.session) for server in self._servers}
-        if note := plan_crash_wait(self._files, self._servers, is_new=self._starts_with_failover):
+        if note := plan_short_waits(self._files, self._servers, is_new=self._starts_with_failover):
             self._observer.note_once(note)
         self._plan_keys(self._files, keys, reader, admin)
         row_format.plan_parallel_apply(self._servers, None if self._cluster is None else self._cluster.view)
