@@ -94,6 +94,23 @@ class Transfer(_Body):
     to: str | None = Field(default=None, description="The new leader's name; null chooses the best follower.")
 
 
+class ReportedPlace(_Body):
+    """Where a node or a server runs."""
+
+    host: str = Field(default="", max_length=253, description="The name of its machine; empty if that is not known.")
+    zone: str = Field(default="", max_length=253, description="The name of its zone; empty if that is not known.")
+
+
+class PlacementRequest(_Body):
+    """The places of the nodes and the managed servers, as the operator sees them. They replace the earlier ones."""
+
+    places: dict[Annotated[str, Field(min_length=1, max_length=253)], ReportedPlace] = Field(
+        max_length=1000,
+        description="Each place, by the host in the node's Raft address or in the server's address, without the port. "
+        "`placement` in the configuration takes precedence.",
+    )
+
+
 class SourceTls(_Body):
     """TLS settings for the connection to the source."""
 

@@ -109,6 +109,10 @@ class CommandHandlers:
         to = (await bodies.read_body(request, bodies.Transfer)).to
         return web.json_response({"leader": await self._run(request, lambda: self._commands.transfer(to))})
 
+    async def set_places(self, request: web.Request) -> web.Response:
+        places = (await bodies.read_body(request, bodies.PlacementRequest)).model_dump()["places"]
+        return await self._run_no_content(request, lambda: self._commands.set_places(places))
+
     async def source(self, request: web.Request) -> web.Response:
         """Return the source's settings and status. Avoids the command threads, which may all be blocked for long."""
         return typed_response(request, SourceDetails, await asyncio.to_thread(self._commands.source))

@@ -15,6 +15,7 @@ from types import MethodType
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving, UserFilter
 from kingbus_node.api.source import SourceDetails, WaitsFor
 from kingbus_node.binlog.filtering.tables import TableFilter
@@ -371,6 +372,13 @@ class AdminCommands:
     def transfer(self, to: str | None) -> str:
         """Transfer the leadership and return the new leader's name."""
         return self._cluster.membership.transfer(to, _deadline())
+
+    @_on_leader("set_places")
+    def set_places(self, places: Mapping[str, Mapping[str, str]]) -> None:
+        """Replace the places that the operator has reported. Each has the fields of `Place`."""
+        reported = {name: Place(place["host"], place["zone"]) for name, place in places.items()}
+        leader_term = self._cluster.leader_term()
+        self._ingest.metadata.commit(leader_term, lambda _: Metadata.places.to(reported), "the placement")
 
     # -- the binlogs
 

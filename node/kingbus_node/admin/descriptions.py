@@ -40,6 +40,8 @@ SCHEMAS: Final[Mapping[str, str]] = {
     "LastPromotion": "A promotion that has finished.",
     "Losing": "A disconnected reader that needs binlogs which will be purged within a day.",
     "NextFailover": "What Kingbus will do about a source that is failing.",
+    "PlacedMember": "A node or a managed server, and where it runs.",
+    "Placement": "Where the nodes and the managed servers run, and which losses the cluster survives.",
     "Primary": "The server that takes writes, and the candidates for promotion.",
     "Promoted": "The result of a promotion, or of its dry run.",
     "Protection": "Whether the source could fail now without losing a commit, and a candidate could replace it.",
@@ -208,6 +210,25 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "text": "The same as a sentence.",
         "seconds": "The time until the failover starts; null unless it is being counted down.",
         "reason": "Why automatic failover is blocked; empty if it is not.",
+    },
+    "PlacedMember": {
+        "name": "The node's name, or the server's HOST:PORT.",
+        "address": "The node's Raft address, or the server's HOST:PORT.",
+        "kind": "`node` or `server`.",
+        "host": "The machine on which it runs, or last ran; empty if that is not known.",
+        "zone": "Its zone; empty if it has none.",
+    },
+    "Placement": {
+        "survives": "The largest loss that the cluster survives, whichever it hits: `zone`, `host`, `process` or "
+        "`nothing`. It is `unknown` if that depends on a host that is not known.",
+        "summary": "The same in words, with the place whose loss would stop writes.",
+        "advice": "What to move or to add; empty if there is no advice.",
+        "is_at_risk": "The cluster is spread over several hosts or zones, but the loss of one would stop writes.",
+        "members": "The nodes and the managed servers.",
+        "unknown": "The names of the members whose host is not known.",
+        "critical_hosts": "The hosts whose loss would stop writes; empty if the cluster is on one host.",
+        "critical_zones": "The zones whose loss would stop writes; empty if the cluster is in one zone.",
+        "unmatched": "The entries of `placement` in the leader's configuration that name no node and no server.",
     },
     "Primary": {
         "server": "The source's HOST:PORT.",
@@ -489,6 +510,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "supports_keep_table_ids": "This node accepts `keep_table_ids` in its users file.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
         "servers": "The managed servers; empty if `source.failover` is not configured.",
+        "placement": "Which losses the cluster survives; null if the leader has not responded, or is of an earlier "
+        "release.",
         "next_failover": "Whether and when Kingbus will replace the source; null while the source works, or if that "
         "is left to an administrator.",
         "last_failover": "The last failover; null if there was none.",

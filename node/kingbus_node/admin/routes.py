@@ -84,6 +84,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("DELETE", "/v1/members/{name}", "Remove a member", commands.remove_member, by="leader"),
         Route("POST", "/v1/leader/transfer", "Transfer leadership", commands.transfer, new_leader, bodies.Transfer,
               by="leader"),
+        Route("PUT", "/v1/placement", "Report the hosts and zones of the nodes and servers", commands.set_places,
+              body=bodies.PlacementRequest, by="leader"),
         Route("GET", "/v1/source", "Get the source's settings and replication status", commands.source, SourceDetails,
               by="leader", access=Access.READ),
         Route("PUT", "/v1/source", "Change the source's settings", commands.set_source, SourceDetails,

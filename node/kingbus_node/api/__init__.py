@@ -12,7 +12,7 @@ means "unknown" or "not applicable", never zero. This package imports no library
 `problem_parts`  the JSON form of any problem, in a status or in an error, with its commands as words
 `typed_messages` the same for every other text in a response. Give a field that can suggest a command the type ``Text``
 
-The other response types are in `binlogs`, `failover`, `replicas`, `source` and `verification`.
+The other response types are in `binlogs`, `failover`, `placement`, `replicas`, `source` and `verification`.
 
 Tests: ``tests/unit/api/``, ``tests/unit/admin/``, ``tests/integration/admin/``.
 """

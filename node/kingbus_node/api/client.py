@@ -16,6 +16,7 @@ from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, Purg
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
 from kingbus_node.api.connection import AdminConnection, AdminError, RefusedError
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
+from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.util.problems import Message
@@ -110,6 +111,11 @@ class AdminClient(AdminConnection):
     def transfer_leadership(self, to: str | None = None) -> str:
         """Return the new leader's name."""
         return str(self._typed(dict, self._command("POST", "/v1/leader/transfer", {"to": to})).get("leader"))
+
+    def set_places(self, places: Mapping[str, Place]) -> None:
+        """Replace the reported places. Each key is the host in a node's Raft address or in a server's address."""
+        body = {name: {"host": place.host, "zone": place.zone} for name, place in places.items()}
+        self._command("PUT", "/v1/placement", {"places": body})
 
     # The source, and the managed servers
 

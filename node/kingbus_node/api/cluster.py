@@ -9,6 +9,7 @@ from typing import Literal
 from kingbus_node.api.binlogs import ArchiveStatus, Storage
 from kingbus_node.api.failover import LastFailover, LastPromotion, NextFailover, Protection, SavedErrant, ServerHealth
 from kingbus_node.api.findings import Finding
+from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import ReaderAtRisk, Replica
 from kingbus_node.api.source import Source
@@ -93,8 +94,8 @@ class QueryConnections:
 class Status:
     """The status of the cluster, as one node sees it.
 
-    ``source``, ``members``, ``protected``, ``servers``, ``next_failover``, ``archive`` and ``losing`` come from the
-    leader. ``replicas`` and ``verdict`` are merged from all nodes.
+    ``source``, ``members``, ``protected``, ``servers``, ``next_failover``, ``placement``, ``archive`` and ``losing``
+    come from the leader. ``replicas`` and ``verdict`` are merged from all nodes.
     """
 
     node: str
@@ -140,6 +141,7 @@ class Status:
     saved_errant: Sequence[SavedErrant] = ()
     config: ConfigStatus | None = None
     reason_parts: Sequence[ProblemParts] = ()
+    placement: Placement | None = None
 
     def typed_reasons(self) -> list[Text | Problem]:
         """Return ``reasons``, with each one that the node has also sent in parts as a problem."""

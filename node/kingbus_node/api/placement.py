@@ -1,8 +1,12 @@
-"""Where the nodes and the managed servers run."""
+"""Where the nodes and the managed servers run, and which losses the cluster survives."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
+
+Survives = Literal["zone", "host", "process", "nothing", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -11,3 +15,29 @@ class Place:
 
     host: str = ""
     zone: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedMember:
+    """A node or a managed server, with its place. `admin.descriptions` has the fields."""
+
+    name: str
+    address: str
+    kind: Literal["node", "server"]
+    host: str = ""
+    zone: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """The largest loss after which writes go on. `admin.descriptions` has the fields."""
+
+    survives: Survives
+    summary: str
+    advice: str = ""
+    is_at_risk: bool = False
+    members: Sequence[PlacedMember] = ()
+    unknown: Sequence[str] = ()
+    critical_hosts: Sequence[str] = ()
+    critical_zones: Sequence[str] = ()
+    unmatched: Sequence[str] = ()
