@@ -56,6 +56,7 @@ wraps around if the clock is set to before the start, which the cast undoes.
 """
 _POLLED_VARIABLES: Final = (
     *("server_id", "server_uuid", "max_connections", "event_scheduler", "persisted_globals_load", DRAIN_VARIABLE),
+    "hostname",
     *ACCESS_VARIABLES,
     *MODE_VARIABLES,
     *SEMI_SYNC_VARIABLES,
@@ -103,6 +104,7 @@ def poll_server(
     return PolledServer(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
+        hostname=variables.get("hostname", ""),
         access=access,
         semi_sync=semi_sync,
         gtids=gtids,

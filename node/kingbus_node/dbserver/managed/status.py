@@ -80,6 +80,7 @@ class PolledServer:
     quick_skip: str = ""  # see `SkipReader.read`. Only the routine polls have it
     has_few_workers: bool = False  # see `parallel_apply.has_few_workers`
     may_skip_cascades: bool = False  # see `cascades`
+    hostname: str = ""
     parallel: ParallelState = field(default_factory=ParallelState)
 
     @property
