@@ -50,6 +50,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.faults import crash_wait_with_kept_address
+from kingbus_node.failover.hosts import own_info
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.release import release_source
 from kingbus_node.failover.state import read_fallback, readers_with_room, routed_server
@@ -355,6 +356,7 @@ class Node:
             MARKED_DUMPS: "yes",
             STALL_CAUSES: "yes",
             AUDIT: "yes",
+            **own_info(),
         }
         options = ClusterOptions.of(
             config.raft,

@@ -17,6 +17,7 @@ from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
+from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import Replica
 from kingbus_node.binlog.constants import Flavor
@@ -28,6 +29,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import last_failover, later_promotion
+from kingbus_node.failover.placement import placement
 from kingbus_node.failover.state import Routes, current_routes, is_primary
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.ingest.manager import IngestManager
@@ -214,7 +216,11 @@ class NodeBackend:
                 len(self.supervisor.connections.query_routes), config.serve.max_query_connections
             ),
             config=self.watcher.status(),
+            placement=self._placement() if is_leader else None,
         )
+
+    def _placement(self) -> Placement:
+        return placement(self.failover.topology.observe().for_status(), self.cluster.members(), self.cluster.info_of)
 
     def _archive_read_error(self) -> str:
         if self.archive is not None:

@@ -3,6 +3,9 @@ archive. The node that receives a status request combines the results.
 
 Each check is a pure function of the node's `Status` that yields problems. Their order matters, because the first one
 becomes the summary: `_problems` and `_leader_problems` set it. Any problem makes the cluster degraded.
+
+A risky placement is no problem in that sense: the cluster works, and rollouts and probes must go on. It only replaces
+the words "all is well".
 """
 
 from __future__ import annotations
@@ -14,7 +17,8 @@ from typing import Final
 
 from kingbus_node.api.cluster import Health, HealthState, Member, Status
 from kingbus_node.api.failover import ServerHealth
-from kingbus_node.api.findings import Finding, StatusProblem, merge, problems_of, summarize
+from kingbus_node.api.findings import Finding, StatusProblem, merge, problems_of, shorten, summarize
+from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.api.typed_messages import decode_messages
@@ -37,7 +41,7 @@ from kingbus_node.util.typed_json import encode
 WITH_FINDINGS: Final = "findings"
 """The health RPC's request for a response that includes the findings. Older nodes send None, and cannot parse them."""
 
-_HEALTHY: Final = Health("healthy", "all is well", "all is well")
+_ALL_IS_WELL: Final = "all is well"
 _MAX_SOURCE_LAG: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
 _MAX_ARCHIVE_LAG: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
 _MAX_LISTED: Final = 3
@@ -71,16 +75,28 @@ def assess(status: Status) -> Health:
         problems = [StatusProblem(ProblemCode.NO_LEADER, summary, reason) for reason in _unready_reasons(status)]
         return _health("down", [*problems, *waiting])
     if status.source.state == "connected":
-        return _health("degraded", [*waiting, *_problems(status)])
+        return _health("degraded", [*waiting, *_problems(status)], _placement_warning(status.placement))
     return _health("degraded", [*_problems(status), *waiting])
 
 
+def _placement_warning(placement: Placement | None) -> str:
+    """Return why not all is well in a cluster without problems, or ''. A cluster on one host is what it seems to be."""
+    if placement is None:
+        return ""
+    if placement.unmatched and not placement.is_at_risk:
+        return placement.describe_unmatched()
+    return placement.summary if placement.is_at_risk or placement.survives == "unknown" else ""
+
+
 def combine(reports: Iterable[object], extra: Sequence[StatusProblem] = ()) -> Health:
-    """Combine the nodes' `Health` reports, given as JSON, with `extra` problems. The cluster is down if all are."""
+    """Combine the nodes' `Health` reports, given as JSON, with `extra` problems. The cluster is down if all are.
+    If it is healthy, it gets the text of the first report, which must be the leader's.
+    """
     known = [item for item in reports if isinstance(item, dict)]
     down = all(item.get("state") == "down" for item in known)
     problems = [problem for item in known for problem in problems_of(item)]
-    return _health("down" if down else "degraded", [*problems, *extra])
+    warning = str(known[0].get("text") or "") if known else ""
+    return _health("down" if down else "degraded", [*problems, *extra], warning)
 
 
 def to_rpc(health: Health, request: object) -> list[Json]:
@@ -100,11 +116,12 @@ def from_rpc(response: object) -> Health | None:
             return None
 
 
-def _health(state: HealthState, problems: Sequence[StatusProblem]) -> Health:
-    """Return a `Health` with `state` and the merged problems, or a healthy one if there are no problems."""
+def _health(state: HealthState, problems: Sequence[StatusProblem], warning: str = "") -> Health:
+    """Return a `Health` with `state` and the merged problems, or else a healthy one with `warning` as its text."""
     merged = merge(problems)
     if not merged:
-        return _HEALTHY
+        text = warning or _ALL_IS_WELL
+        return Health("healthy", text, shorten(text))
     return Health(state, Message.join("; ", merged), summarize(merged), [Finding.of(problem) for problem in merged])
 
 

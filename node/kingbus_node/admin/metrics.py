@@ -26,6 +26,7 @@ from kingbus_node.admin.health import assess
 from kingbus_node.api.binlogs import ArchiveStatus, Storage
 from kingbus_node.api.cluster import HealthState, Status
 from kingbus_node.api.failover import Protection, RejoinState, ServerHealth
+from kingbus_node.api.placement import Placement
 from kingbus_node.api.replicas import Replica
 from kingbus_node.api.source import Source, SourceRetention, StateName, WaitsFor
 from kingbus_node.binlog.position import FilePosition
@@ -85,6 +86,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield from _node_metrics(status, version)
     yield from _raft_metrics(status, counters)
     yield from _protection_metrics(status.protected)
+    yield from _placement_metrics(status.placement)
     yield from _server_health_metrics(status.servers)
     yield from _server_metrics(status.servers)
     yield from _rejoin_metrics(status.servers)
@@ -129,6 +131,19 @@ def _protection_metrics(protected: Protection | None) -> Iterator[Metric]:
     yield _gauge("source_protected", text, is_protected)
     text = "Estimated pause in writes if the source crashed now. Leader only, with a candidate that can be promoted."
     yield _gauge("source_failover_estimated_seconds", text, None if protected is None else protected.failover_seconds)
+
+
+def _placement_metrics(placement: Placement | None) -> Iterator[Metric]:
+    losses = ("process", "host", "zone")  # each includes those before it
+    survived: list[tuple[str, bool]] = []
+    if placement is not None and placement.survives != "unknown":
+        count = ("nothing", *losses).index(placement.survives)
+        survived = [(loss, loss in losses[:count]) for loss in losses]
+    text = "1 if the cluster would now survive the loss of any one process, host or zone. Leader only, and if known."
+    yield _gauges("placement_survives", text, "loss", survived)
+    critical = {} if placement is None else {"host": placement.critical_hosts, "zone": placement.critical_zones}
+    text = "Hosts or zones whose loss would stop writes even with all members up; 0 if there is only one. Leader only."
+    yield _gauges("placement_critical_places", text, "kind", [(kind, len(places)) for kind, places in critical.items()])
 
 
 def _server_health_metrics(servers: Sequence[ServerHealth]) -> Iterator[Metric]:

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from kingbus_node.util.listing import list_some
+
 Survives = Literal["zone", "host", "process", "nothing", "unknown"]
 
 
@@ -41,3 +43,6 @@ class Placement:
     critical_hosts: Sequence[str] = ()
     critical_zones: Sequence[str] = ()
     unmatched: Sequence[str] = ()
+
+    def describe_unmatched(self) -> str:
+        return f"placement lists {list_some(self.unmatched, 3)}, but no node or server has such an address"

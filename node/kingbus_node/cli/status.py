@@ -18,6 +18,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import CopyProgress, Gtid, Member, QueryConnections, Status
 from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.api.failover import LastFailover, LastPromotion, Protection, SavedErrant, ServerHealth
+from kingbus_node.api.placement import Placement
 from kingbus_node.api.replicas import Replica
 from kingbus_node.api.source import Source
 from kingbus_node.cli.archive import backup_rows, format_recoverable
@@ -147,6 +148,7 @@ def report(status: Status) -> Report:
             **numbered("Warning", source.warnings),
             **retention_rows(source),
             **_protection_rows(status.protected, health),
+            **_placement_rows(status.placement),
             **_tuning_rows(status.servers),
             **_read_rows(status.servers),
             **_comparison_rows(status.servers),
@@ -162,6 +164,7 @@ def report(status: Status) -> Report:
         }
     )
     result.table((*MEMBER_COLUMNS, "version"), [[*member_row(one), text(one.version)] for one in status.members])
+    _add_places(result, status.placement)
     add_connected(result, [replica for replica in status.replicas if replica.connected])
     missing = _disconnected_rows([replica for replica in status.replicas if not replica.connected])
     if status.silent:
@@ -231,6 +234,23 @@ def failover_time_rows(protected: Protection) -> dict[str, str]:
     if protected.failover_seconds is None:
         return {}
     return {"Failover": f"would pause writes for about {seconds(protected.failover_seconds)}"}
+
+
+def _placement_rows(placement: Placement | None) -> dict[str, str]:
+    if placement is None:
+        return {}
+    rows = {"Placement": text(". ".join(filter(None, (placement.summary, placement.advice))))}
+    if placement.unmatched:
+        rows["Unmatched"] = text(placement.describe_unmatched())
+    return rows
+
+
+def _add_places(report: Report, placement: Placement | None) -> None:
+    """Add a table of the nodes' and servers' places, unless all have the same."""
+    members = () if placement is None else placement.members
+    if len({(one.host, one.zone) for one in members}) > 1:
+        rows = [[text(one.name), one.kind, text(one.host or "unknown"), text(one.zone or None)] for one in members]
+        report.table(("name", "kind", "host", "zone"), rows)
 
 
 def _tuning_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:

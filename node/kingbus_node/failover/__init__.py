@@ -42,6 +42,11 @@ The address for reads. `read_decisions` chooses the replicas, in pure functions,
 On Kubernetes, `kube.read_service` publishes the result. Tests: ``tests/unit/failover/test_reads.py``,
 ``tests/integration/failover/test_reads.py``.
 
+Where things run. `places` has the stated hosts and zones, and `hosts` observes the other hosts. `survival` decides
+which losses the cluster survives, in pure functions, and `placement` puts that into the status. Tests:
+``tests/unit/failover/test_hosts.py``, ``tests/unit/failover/test_survival.py``,
+``tests/integration/failover/test_placement.py``.
+
 Draining. `drain` acts on the mark of `dbserver.facts.drain`, which says that a server is about to stop. The command and
 the shutdown hook are in `cli.drain`. Tests: ``tests/unit/failover/test_drain.py``,
 ``tests/integration/failover/test_drain.py``.

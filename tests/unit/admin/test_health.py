@@ -340,7 +340,9 @@ def test_health_of_older_nodes_is_merged_by_text():
         found = combine(reports)
         return found.state, found.text
 
-    well, away, down = ({"state": s, "text": t} for s, t in (("healthy", "w"), ("degraded", "a"), ("down", "d")))
+    well, away, down = (
+        {"state": s, "text": t} for s, t in (("healthy", "all is well"), ("degraded", "a"), ("down", "d"))
+    )
     assert merged(well, well) == ("healthy", "all is well")
     assert merged(well, None, away, away) == ("degraded", "a")
     assert merged(down, down) == ("down", "d")
