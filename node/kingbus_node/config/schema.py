@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, Self
 
@@ -22,6 +22,7 @@ from kingbus_node.config.values import (
     Endpoints,
     FailoverMode,
     FilePath,
+    Groups,
     Integer,
     Interval,
     Keyword,
@@ -264,8 +265,14 @@ class PlacementSettings(_Section):
     ``hosts``: the members of each machine, where Kingbus cannot observe that, as with virtual machines.
     """
 
-    zones: dict[str, tuple[str, ...]] = {}
-    hosts: dict[str, tuple[str, ...]] = {}
+    zones: Groups = {}
+    hosts: Groups = {}
+
+    def unmatched(self, addresses: Iterable[Address]) -> list[str]:
+        """Return the entries that name none of these addresses."""
+        known = {name for address in addresses for name in (address.host, str(address))}
+        groups = (*self.zones.values(), *self.hosts.values())
+        return sorted({entry for entries in groups for entry in entries} - known)
 
 
 class Retention(_Section):

@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo
 from pydantic_core import PydanticCustomError
 
 from kingbus_node.util import units
-from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.addresses import MYSQL_PORT, Address, is_ip_address
 from kingbus_node.util.gtid_text import FILE_POSITION, normalize_gtids
 
 _UUID = r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
@@ -127,6 +127,49 @@ def _parse_archive_url(value: str) -> str:
     return value.rstrip("/")
 
 
+def parse_groups(value: object) -> dict[str, tuple[str, ...]]:
+    """Parse the members of each zone or host: a list, or a text with commas. A name may be a whole number."""
+    if value is None:
+        return {}
+    if not isinstance(value, dict):
+        raise _expected_error("a name for each list of nodes and servers, such as {east: [db1, kb1]}")
+    groups: dict[str, tuple[str, ...]] = {}
+    group_of: dict[str, str] = {}
+    for key, listed in value.items():
+        name = _group_name(key)
+        members = _group_members(name, listed)
+        for member in members:
+            if group_of.setdefault(member, name) != name:
+                raise _expected_error(f"{member} in only one of {group_of[member]} and {name}")
+        groups[name] = tuple(dict.fromkeys((*groups.get(name, ()), *members)))
+    return groups
+
+
+def _group_name(key: object) -> str:
+    if isinstance(key, bool | float):
+        raise _expected_error(f"quotes around a name that YAML reads as {str(key).lower()}")
+    if not isinstance(key, str | int) or not (name := str(key).strip()) or not name.isprintable():
+        raise _expected_error("a name that is not empty, and has no control characters")
+    return name
+
+
+def _group_members(name: str, listed: object) -> list[str]:
+    entries = () if listed is None else _split_commas(listed)
+    if not isinstance(entries, list | tuple):
+        raise _expected_error(f"a list for {name}, such as [db1, kb1]")
+    return [_group_member(name, entry) for entry in entries]
+
+
+def _group_member(name: str, entry: object) -> str:
+    """Return a host, or a host with its port, as `Address` spells it."""
+    text = entry.strip() if isinstance(entry, str) else ""
+    try:
+        address = Address(text, 0) if is_ip_address(text) else Address.parse(text, 0)
+    except ValueError:
+        raise _expected_error(f"a host or host:port for each member of {name}") from None
+    return str(address) if address.port else address.host
+
+
 Size = Annotated[int, BeforeValidator(parse_size)]
 Duration = Annotated[float, BeforeValidator(parse_duration)]
 Integer = Annotated[int, BeforeValidator(_integer)]
@@ -135,6 +178,7 @@ Endpoint = Annotated[Address, with_default_port(MYSQL_PORT), AfterValidator(requ
 FilePath = Annotated[Path, AfterValidator(_relative_to_file)]
 Keyword = BeforeValidator(_keyword)
 Endpoints = Annotated[tuple[Endpoint, ...], BeforeValidator(_split_commas)]
+Groups = Annotated[dict[str, tuple[str, ...]], BeforeValidator(parse_groups)]
 _Algorithm = Annotated[Literal["zlib", "zstd", "uncompressed"], Keyword]
 Compression = Annotated[tuple[_Algorithm, ...], BeforeValidator(_split_commas), Field(min_length=1)]
 Workers = Annotated[Literal["auto"] | int, BeforeValidator(_parse_workers)]
