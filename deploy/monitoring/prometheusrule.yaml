@@ -205,6 +205,28 @@ spec:
             description: 'If the source failed now, commits could be lost, or no candidate could be promoted. Run `kingbus source primary` for the cause.'
             runbook: docs/reference/alerts.md#kingbussourceunprotected
 
+        # The window bridges a change of leader, after which the servers' hosts are unknown for a moment.
+        - alert: KingbusSinglePointOfFailure
+          expr: max by (namespace, job, kind) (max_over_time(kingbus_placement_critical_places{job=~".*"}[2m])) > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: 'The loss of one {{ $labels.kind }} would stop {{ $labels.job }}'
+            description: 'That {{ $labels.kind }} has too many of the voters, or the source and every candidate. Run `kingbus status` for its name, and for what to move.'
+            runbook: docs/reference/alerts.md#kingbussinglepointoffailure
+
+        # Each sum counts the kinds of loss that the cluster survives. `for` outlasts a restart or a rollout.
+        - alert: KingbusFaultToleranceReduced
+          expr: |
+            sum by (namespace, job) (max by (namespace, job, loss) (kingbus_placement_survives{job=~".*"}))
+              < sum by (namespace, job) (max by (namespace, job, loss) (max_over_time(kingbus_placement_survives{job=~".*"}[1d])))
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: '{{ $labels.job }} survives less than it did within the last day'
+            description: 'A node or a server has moved, is down, or cannot be promoted. Run `kingbus status` for the loss that would now stop writes.'
+            runbook: docs/reference/alerts.md#kingbusfaulttolerancereduced
+
         # `for` is longer than the range, so that a single step up does not count as growth.
         - alert: KingbusFailoverTimeGrowing
           expr: max by (namespace, job) (deriv(kingbus_source_failover_estimated_seconds{job=~".*"}[10m])) > 0.01

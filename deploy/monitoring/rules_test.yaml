@@ -282,6 +282,31 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusSourceUnprotected", job="orders"}', value: 1}
 
+  - name: a pod moves to the host of another, while a restart and a cluster on one host raise nothing
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_placement_survives{job="moved", instance="a", loss="process"}', values: '1x10 stale'}
+      - {series: 'kingbus_placement_survives{job="moved", instance="a", loss="host"}', values: '1x10 stale'}
+      - {series: 'kingbus_placement_survives{job="moved", instance="b", loss="process"}', values: '_x11 1x50'}
+      - {series: 'kingbus_placement_survives{job="moved", instance="b", loss="host"}', values: '_x11 0x30 1x20'}
+      - {series: 'kingbus_placement_critical_places{job="moved", instance="b", kind="host"}', values: '_x11 1x8 0 1x20 0x20'}
+      - {series: 'kingbus_placement_survives{job="restart", instance="a", loss="process"}', values: '1x20 0x10 1x30'}
+      - {series: 'kingbus_placement_survives{job="restart", instance="a", loss="host"}', values: '1x20 0x10 1x30'}
+      - {series: 'kingbus_placement_critical_places{job="restart", instance="a", kind="host"}', values: '0x60'}
+      - {series: 'kingbus_placement_survives{job="one-host", instance="a", loss="process"}', values: '1x60'}
+      - {series: 'kingbus_placement_survives{job="one-host", instance="a", loss="host"}', values: '0x60'}
+      - {series: 'kingbus_placement_critical_places{job="one-host", instance="a", kind="host"}', values: '0x60'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KingbusSinglePointOfFailure", job="moved"}', value: 1}
+          - {labels: '{alertname="KingbusFaultToleranceReduced", job="moved"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: []
+
   - name: a failover time that keeps growing, and others that do not
     interval: 1m
     input_series:
