@@ -177,6 +177,8 @@ def _add_query_note(report: Report, users: Sequence[Document]) -> Report:
 
 
 def _format_value(value: object) -> str:
+    if isinstance(value, dict):
+        return text("; ".join(f"{name}: {_format_value(inner)}" for name, inner in value.items()) or None)
     if isinstance(value, list):
         return text(", ".join(value) or None)
     return text(value)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -42,6 +42,14 @@ if TYPE_CHECKING:
     show_default=True,
     help="The port on which the nodes serve replicas.",
 )
+@click.option(
+    "--zone",
+    "zones",
+    metavar="ZONE=HOST[,HOST...]",
+    multiple=True,
+    help="A zone, such as a site, with its nodes and database servers, by the hosts in their addresses. Repeat it for "
+    "each zone. The status then says whether the cluster survives the loss of a zone.",
+)
 @new_directory_option(
     "The directory to write the files to. If you ran `kingbus source prepare`, use the same directory."
 )
@@ -59,6 +67,7 @@ def setup(
     user: str | None,
     password_file: Path | None,
     port: int,
+    zones: tuple[str, ...],
     directory: Path,
     form: Format,
 ) -> None:
@@ -81,16 +90,33 @@ def setup(
             f"{directory / CONFIGURATION} already names the source and its account. Leave out --source, --user and "
             "--password-file, or choose another directory with --to"
         )
+    members_by_zone = _parse_zones(zones)
     ask = functools.partial(click.prompt, err=form != "table")
     if not hosts:
         answer = ask("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
         hosts = tuple(answer.replace(",", " ").split())
     ask_source = functools.partial(_prompt_for_source, ask, source, user, password_file, port)
     try:
-        result = set_up_cluster(SetupRequest(directory, hosts, port, ask_source))
+        result = set_up_cluster(SetupRequest(directory, hosts, port, ask_source, members_by_zone))
     except (SetupError, OperationError, ServerError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(printable(error, lines=True)) from error
     print_result(asdict(result), form, "\n".join(_describe(result)))
+
+
+def _parse_zones(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
+    """Return the members of each zone in the values of --zone."""
+    from kingbus_node.config.values import parse_groups
+
+    zones: dict[str, str] = {}
+    for option in options:
+        zone, _, members = option.partition("=")
+        if not members.strip(", "):
+            raise click.BadParameter(f"{option}: expected ZONE=HOST[,HOST...]", param_hint="--zone")
+        zones[zone] = f"{zones.get(zone, '')},{members}"
+    try:
+        return parse_groups(zones)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--zone") from error
 
 
 def _describe(result: SetupResult) -> Iterator[str]:

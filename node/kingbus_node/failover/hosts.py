@@ -77,7 +77,8 @@ def server_evidence(address: Address, stated: Place, hostname: str, ip: str, nod
     hostname = hostname.lower()
     is_loopback = address.is_loopback or Address(ip, 0).is_loopback
     # Nodes on several machines can reach a loopback address only through a proxy on each of them.
-    is_proxied = address.is_loopback and not all(node.is_local for node in nodes)
+    machines = {node.address.host if node.is_pod else node.boot_id or node.address.host for node in nodes}
+    is_proxied = address.is_loopback and len(machines) > 1 and not all(node.is_local for node in nodes)
     return Evidence(
         address,
         stated,
@@ -129,7 +130,7 @@ def _group(members: Sequence[Evidence], common: set[str]) -> list[list[Evidence]
                 joined = [*group, *joined]
             else:
                 apart.append(group)
-        groups = [*apart, joined]
+        groups = [*apart, sorted(joined, key=members.index)]
     return groups
 
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from kingbus_node.api.placement import PlacedMember, Placement
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.config.schema import PlacementSettings
 from kingbus_node.failover.faults import failover_obstacle
 from kingbus_node.failover.hosts import Evidence, find_hosts, node_evidence, server_evidence
 from kingbus_node.failover.observation import Observation
@@ -31,18 +30,11 @@ def placement(
     ]
     judged = replace(
         judge(participants, seen.config.source.failover.mode),
-        unmatched=unmatched_entries(seen.config.placement, [*(node.address for node in nodes), *addresses]),
+        unmatched=seen.config.placement.unmatched([*(node.address for node in nodes), *addresses]),
     )
     if seen.is_managed and not seen.polls and not judged.is_at_risk:  # as right after an election
         return replace(judged, survives="unknown", summary="the servers have not been polled yet", advice="")
     return judged
-
-
-def unmatched_entries(settings: PlacementSettings, addresses: Sequence[Address]) -> list[str]:
-    """Return the entries of ``placement`` that name none of the addresses."""
-    known = {name for address in addresses for name in (address.host, str(address))}
-    groups = (*settings.zones.values(), *settings.hosts.values())
-    return sorted({entry for entries in groups for entry in entries} - known)
 
 
 def _node_evidence(seen: Observation, member: MemberStatus, info: Mapping[str, str]) -> Evidence:

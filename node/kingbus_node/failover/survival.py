@@ -48,6 +48,8 @@ def judge(participants: Sequence[Participant], failover_mode: str) -> Placement:
         summary, advice = layout.describe_critical("host", critical_hosts)
     elif critical_zones:
         summary, advice = layout.describe_critical("zone", critical_zones)
+        if survives == "host":
+            summary += ". That of any one host would not"
     else:
         summary, advice = layout.describe(survives)
     return Placement(
@@ -164,16 +166,17 @@ class _Layout:
             summary = f"the loss of one host may stop {self._work}: no host is known for {list_some(unknown, 3)}"
             return summary, "See docs/reference/cluster.md#placement"
         if len(self.places("host")) == 1 and self._fatal("host", self._stops):
-            return self._describe_one_host(unknown), ""
+            return self._describe_one_host(survives, unknown), ""
         return self._describe_single_failure(survives), ""
 
-    def _describe_one_host(self, unknown: Sequence[str]) -> str:
+    def _describe_one_host(self, survives: Survives, unknown: Sequence[str]) -> str:
         if unknown:
             (host,) = self.places("host")
             loss = f"the loss of host {host} would stop {self._work}: it has {self._holdings('host', host)}"
             return f"{loss}. No host is known for {list_some(unknown, 3)}"
         everything = "all nodes" if self._mode == "off" else "all nodes and servers"
-        return f"{everything} are on one host, whose loss would stop {self._work}"
+        summary = f"{everything} are on one host, whose loss would stop {self._work}"
+        return f"{summary}. That of one process would not" if survives == "process" else summary
 
     def _describe_survival(self, level: _Level) -> str:
         if self._mode == "off":

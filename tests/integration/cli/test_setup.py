@@ -43,12 +43,17 @@ COMMON = SharedSettings(
 @pytest.mark.exec_nodes  # it pauses a node by the process id that the shell knows
 def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
-    output = shell.run(f"kingbus setup {' '.join(hosts)} {shell.create_account()}")
+    zones = f"--zone east={hosts[0]},{hosts[1]} --zone west={hosts[2]}"
+    output = shell.run(f"kingbus setup {' '.join(hosts)} {zones} {shell.create_account()}")
     started = shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
     assert re.findall(r"^Cluster +(\w+):", started, re.MULTILINE) == ["Healthy"]
     first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
+    assert shell.status()["placement"]["critical_zones"] == ["east"]
+    shell.run(f"kingbus setup {' '.join(hosts)} --zone north={hosts[1]}")
+    shell.run(MACHINES + "kingbus config apply --to cluster")
+    assert shell.status()["placement"]["survives"] == "zone"
     script = (shell.directory / "cluster/install.sh").read_text()
     assert (shell.directory / "machines" / hosts[0] / "etc/kingbus/source.password").stat().st_mode & 0o777 == 0o640
     assert_prometheus_scrapes(shell)

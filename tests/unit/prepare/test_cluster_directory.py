@@ -422,3 +422,27 @@ def test_check_says_whose_settings_it_prints_if_hosts_differ(cluster):
     result = check(run(cluster, "sed -i s/1d/3d/ a/kingbus.yaml"))
     assert json.loads(result.stdout)["settings"]["storage"]["scrub"] == "1d"
     assert "these are the settings of b. Some differ on a" in result.stderr
+
+
+def set_up_zones(cluster, *zones):
+    options = [f"--zone={zone}" for zone in zones]
+    return CliRunner().invoke(main, ["setup", *HOSTS, "--to", str(cluster), *options])
+
+
+def test_setup_gives_every_host_the_zones_and_names_entries_that_match_nothing(cluster):
+    run(cluster, "for h in a b c; do echo \"raft: {listen: '$h:7401', insecure: true}\" >> $h/kingbus.yaml; done")
+    run(cluster, "echo 'placement: {zones: {1: \"a, b\"}, hosts: {pm1.example.com: [a]}}' >> kingbus.yaml")
+    result = set_up_zones(cluster, "eu.west=b,db1", "1=c", "eu.west=db9")
+    assert result.exit_code == 0, result.output
+    for config, _, _ in received(cluster).values():
+        assert config.placement.zones == {"1": ("a", "c"), "eu.west": ("b", "db1", "db9")}
+        assert config.placement.hosts == {"pm1.example.com": ("a",)}
+    for output in (result.output, check(cluster).stderr):
+        assert (output.count("placement lists"), "placement lists db9," in output) == (1, True)
+
+
+@pytest.mark.parametrize("zones", [["east"], ["east="], ["=a"], ["east=a b"], ["east=a", "west=a"]], ids=str)
+def test_setup_refuses_invalid_zones_before_it_writes(cluster, zones):
+    before = contents(cluster)
+    result = set_up_zones(cluster, *zones)
+    assert (result.exit_code, "--zone" in result.stderr, contents(cluster)) == (2, True, before)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus_node.config.schema import SourceSettings
@@ -33,11 +33,12 @@ from kingbus_node.jobs.cluster_files.setup.hosts import (
     write,
 )
 from kingbus_node.jobs.cluster_files.setup.scripts import INSTALL_SCRIPT, Scripts
+from kingbus_node.jobs.cluster_files.zones import add_to_zones, placement_warnings
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import mention, suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +49,15 @@ class SetupRequest:
 
     `ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
     returns the result of `probe_source`.
+
+    `zones` has the nodes and servers to put into each zone.
     """
 
     directory: Path
     hosts: Sequence[str]
     port: int
     ask_source: Callable[[bool], tuple[str, SharedSettings]]
+    zones: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,10 +115,14 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
             write(directory, hosts, shared)
         files = ClusterFiles(directory)
         add_backup_units(files)
+        if request.zones:
+            files.change_configuration(lambda document: add_to_zones(document, request.zones))
         files.write()
         scripts = Scripts(files, known, hosts, shared)
         scripts.write()
-        notes += files.notes
+        notes += [*files.notes, *(f"Warning: {warning}." for warning in placement_warnings(files))]
+        if request.zones and set(known) - set(hosts):
+            notes.append(f"The other hosts get the zones with the next {mention('config apply')}.")
         # There is a note if HAProxy's file has changed, or had to leave out an address.
         if haproxy_note := haproxy.write_configuration(files):
             notes.append(haproxy_note)

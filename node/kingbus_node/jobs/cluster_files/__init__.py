@@ -10,6 +10,7 @@ result: over SSH on hosts, or by updating the Secrets and the spec.
 `layout`           the split into shared files and each host's own
 `merge`            merges the edits that were made in both of those places
 `yaml_edit`        changes a YAML file without losing its comments
+`zones`            edits ``placement.zones``, and finds the entries that name nothing
 `setup`            writes the directories of new hosts
 `apply`            delivers the files to the hosts
 `kubernetes`       converts between the files, and a BinlogCluster with its Secrets

@@ -28,6 +28,7 @@ from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, Document, write_private
 from kingbus_node.jobs.cluster_files.layout import settings_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
+from kingbus_node.jobs.cluster_files.zones import placement_warnings
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.sql.privileges import ALL
@@ -88,6 +89,8 @@ def check_directory(files: ClusterFiles, warn: Callable[[str], object]) -> Findi
     files.refuse_conflicts()
     hosts = sorted(files.hosts, key=lambda one: len(files.overrides(one)))
     findings = [_check_host(files, host, warn) for host in hosts]
+    for warning in placement_warnings(files):
+        warn(warning)
     if others := [host for host in hosts[1:] if files.overrides(host)]:
         warn(f"these are the settings of {hosts[0]}. Some differ on {', '.join(others)}")
     return findings[0]
