@@ -290,7 +290,7 @@ tests:
       - {series: 'kingbus_placement_survives{job="moved", instance="a", loss="host"}', values: '1x10 stale'}
       - {series: 'kingbus_placement_survives{job="moved", instance="b", loss="process"}', values: '_x11 1x50'}
       - {series: 'kingbus_placement_survives{job="moved", instance="b", loss="host"}', values: '_x11 0x30 1x20'}
-      - {series: 'kingbus_placement_critical_places{job="moved", instance="b", kind="host"}', values: '_x11 1x8 0 1x20 0x20'}
+      - {series: 'kingbus_placement_critical_places{job="moved", instance="b", kind="host"}', values: '_x11 1x30 0x20'}
       - {series: 'kingbus_placement_survives{job="restart", instance="a", loss="process"}', values: '1x20 0x10 1x30'}
       - {series: 'kingbus_placement_survives{job="restart", instance="a", loss="host"}', values: '1x20 0x10 1x30'}
       - {series: 'kingbus_placement_critical_places{job="restart", instance="a", kind="host"}', values: '0x60'}

@@ -157,16 +157,16 @@ def _group_members(name: str, listed: object) -> list[str]:
     entries = () if listed is None else _split_commas(listed)
     if not isinstance(entries, list | tuple):
         raise _expected_error(f"a list for {name}, such as [db1, kb1]")
-    return [_group_member(name, entry) for entry in entries]
+    return [_group_member(entry, f"entry {number} of {name}") for number, entry in enumerate(entries, 1)]
 
 
-def _group_member(name: str, entry: object) -> str:
+def _group_member(entry: object, where: str) -> str:
     """Return a host, or a host with its port, as `Address` spells it."""
     text = entry.strip() if isinstance(entry, str) else ""
     try:
         address = Address(text, 0) if is_ip_address(text) else Address.parse(text, 0)
     except ValueError:
-        raise _expected_error(f"a host or host:port for each member of {name}") from None
+        raise _expected_error(f"a host or host:port as {where}") from None
     return str(address) if address.port else address.host
 
 

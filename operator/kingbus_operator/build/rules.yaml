@@ -201,9 +201,8 @@ groups:
           description: 'If the source failed now, commits could be lost, or no candidate could be promoted. Run `kingbus source primary` for the cause.'
           runbook: docs/reference/alerts.md#kingbussourceunprotected
 
-      # The window bridges a change of leader, after which the servers' hosts are unknown for a moment.
       - alert: KingbusSinglePointOfFailure
-        expr: max by (namespace, job, kind) (max_over_time(kingbus_placement_critical_places{job=~".*"}[2m])) > 0
+        expr: max by (namespace, job, kind) (kingbus_placement_critical_places{job=~".*"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -66,6 +66,7 @@ def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path:
             add_read_token(node, "on-call")
         log_in(page, "on-call")
         page.wait_for("Healthy: all is well")
+        page.wait_for("All nodes are on one host")
         page.wait_for("30d: the source keeps its binlogs")
         uuid = str(replica.value("SELECT @@server_uuid"))
         page.wait_for(uuid)

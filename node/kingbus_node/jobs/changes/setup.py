@@ -38,7 +38,7 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
-from kingbus_node.util.suggestions import mention, suggest
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         scripts.write()
         notes += [*files.notes, *(f"Warning: {warning}." for warning in placement_warnings(files))]
         if request.zones and set(known) - set(hosts):
-            notes.append(f"The other hosts get the zones with the next {mention('config apply')}.")
+            notes.append("The other hosts get the zones when you next apply the configuration.")
         # There is a note if HAProxy's file has changed, or had to leave out an address.
         if haproxy_note := haproxy.write_configuration(files):
             notes.append(haproxy_note)
