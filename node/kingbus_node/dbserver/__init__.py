@@ -13,6 +13,7 @@
 The other modules are small tasks that several packages share. Among them:
 
 `negotiation`      the statements that a replica sends before a dump
+`prefetch`         sends the queries of several readers in one round trip
 `markers`          the marks that a command leaves on a server whose data must not be relied on
 `object_errors`    tells an error about one object or row from one that must stop a dump or a load
 `write_hold`       briefly holds up the writes to a table, for ``replicas verify``

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, overload
 
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.queries import Queries, Row
+from kingbus_node.dbserver.queries import Answer, Queries, Row
 
 _T = TypeVar("_T")
 
@@ -65,6 +65,10 @@ class RealExecutor(Executor):
     def __init__(self, connection: ServerConnection) -> None:
         super().__init__(connection)
         self._connection = connection
+        self.takes_batches = connection.takes_batches
+
+    def ask_batch(self, queries: Sequence[str]) -> list[Answer]:
+        return self._connection.ask_batch(queries)
 
     def run(self, *statements: str, timeout: float | None = None) -> None:
         if not statements:

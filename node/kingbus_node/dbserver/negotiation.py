@@ -8,6 +8,7 @@ source or a proxy sees nothing unusual. That is why the server's identity is rea
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -16,7 +17,7 @@ from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.dbserver.client.requests import MARIADB_CAPABILITY
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.queries import Queries, Row, only_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,20 +54,24 @@ def negotiate(server: Queries, replica_uuid: str, heartbeat: float) -> DumpTerms
     """Agree on checksums, and on a heartbeat period in seconds. Registration comes next. Raises ServerError."""
     period = int(heartbeat * 1e9)
     if server.dialect.is_mariadb:
-        server.query(f"SET @master_heartbeat_period= {period}")
-        server.query("SET @master_binlog_checksum= @@global.binlog_checksum")
-        checksum = _checksum(server.required_value("SELECT @master_binlog_checksum"))
-        server.query(f"SET @mariadb_slave_capability={MARIADB_CAPABILITY}")
-        return DumpTerms(checksum, is_strict=read_variable(server, "gtid_strict_mode") == "1")
-    server.query(f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}")
-    server.query(
-        "SET @master_binlog_checksum = @@global.binlog_checksum, @source_binlog_checksum = @@global.binlog_checksum"
+        _, _, checksum, _ = server.query_all(
+            f"SET @master_heartbeat_period= {period}",
+            "SET @master_binlog_checksum= @@global.binlog_checksum",
+            "SELECT @master_binlog_checksum",
+            f"SET @mariadb_slave_capability={MARIADB_CAPABILITY}",
+        )
+        return DumpTerms(_checksum(checksum), is_strict=read_variable(server, "gtid_strict_mode") == "1")
+    _, _, checksum = server.query_all(
+        f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}",
+        "SET @master_binlog_checksum = @@global.binlog_checksum, @source_binlog_checksum = @@global.binlog_checksum",
+        "SELECT @source_binlog_checksum",
     )
-    checksum = _checksum(server.required_value("SELECT @source_binlog_checksum"))
+    algorithm = _checksum(checksum)
     gtid_mode = read_variable(server, "GTID_MODE") or "OFF"
-    server_uuid = server.required_value("SELECT @@GLOBAL.SERVER_UUID").lower()
-    server.query(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
-    return DumpTerms(checksum, server_uuid, gtid_mode)
+    server_uuid, _ = server.query_all(
+        "SELECT @@GLOBAL.SERVER_UUID", f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'"
+    )
+    return DumpTerms(algorithm, only_value(server_uuid, "@@GLOBAL.SERVER_UUID").lower(), gtid_mode)
 
 
 def request_semi_sync(server: Queries) -> SemiSyncRequest:
@@ -91,7 +96,8 @@ def _show_variable(server: Queries, name: str) -> str | None:
     return rows[0][1] if rows and len(rows[0]) > 1 else None
 
 
-def _checksum(name: str) -> ChecksumAlgorithm:
+def _checksum(rows: Sequence[Row]) -> ChecksumAlgorithm:
+    name = only_value(rows, "binlog_checksum")
     try:
         return ChecksumAlgorithm[name.upper()]
     except KeyError:

@@ -6,6 +6,7 @@ import contextlib
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
@@ -30,6 +31,8 @@ from kingbus_node.dbserver.negotiation import (
     read_server_id,
     request_semi_sync,
 )
+from kingbus_node.dbserver.prefetch import Reader, prefetch
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.source.errors import OwnReplica
 from kingbus_node.source.settings import heartbeat_period
 from kingbus_node.util.addresses import Address
@@ -136,35 +139,38 @@ def check_and_register(
     `heartbeat`: its longest period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     `register`: false for a check beside a running dump, whose entry in SHOW REPLICAS would be replaced.
     """
+    endpoint = connection.endpoint
     flavor = connection.dialect.flavor
     version = connection.dialect.version_text
     for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
         if wanted not in (None, "auto", flavor):
-            raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")
+            raise Refused(f"{endpoint} is {flavor} ({version}), but {why} {wanted}")
     with refusing_bad_replies(connection):
         clock_offset = read_clock_offset(connection)
-        server_id = _check_server(connection, settings)
-        clusters = _check_cluster_chain(connection, replica)
-        replicates = _refuse_replica(connection, replica)
-        terms = negotiate(connection, replica.uuid, min(heartbeat, heartbeat_period(settings)))
+        agree = partial(negotiate, replica_uuid=replica.uuid, heartbeat=min(heartbeat, heartbeat_period(settings)))
+        server = prefetch(connection, agree, *_readers(settings))
+        server_id = _check_server(server, endpoint, settings)
+        clusters = _check_cluster_chain(server, endpoint, replica)
+        replicates = _refuse_replica(server, endpoint, replica)
+        terms = agree(server)
         if terms.server_uuid and terms.server_uuid == replica.uuid.lower():
             raise Refused(
-                f"the source at {connection.endpoint} has server_uuid {terms.server_uuid}, the same as this cluster. "
+                f"the source at {endpoint} has server_uuid {terms.server_uuid}, the same as this cluster. "
                 "Check that it is not a node of this cluster, and that no data directory was copied"
             )
         if register:
             connection.execute(register_slave(replica.server_id, replica.host, replica.port))
-        group = None if clusters else read_group(connection)  # a cluster reports its own source's variables
-        has_left_group = group is not None and not replicates and _has_left(connection, group)
+        group = None if clusters else read_group(server)  # a cluster reports its own source's variables
+        has_left_group = group is not None and not replicates and _has_left(server, group)
         login_warnings = connection.warnings + _group_warnings(group)
-        warnings = login_warnings + _format_warnings(read_variable(connection, "binlog_format"))
-        gtids = replace(read_gtids(connection), purged=read_gtid_purged(connection))
-        semi_sync = request_semi_sync(connection) if settings.semi_sync else SemiSyncRequest.UNAVAILABLE
-        row_metadata = read_variable(connection, "binlog_row_metadata") or ""
+        warnings = login_warnings + _format_warnings(read_variable(server, "binlog_format"))
+        gtids = replace(read_gtids(server), purged=read_gtid_purged(server))
+        semi_sync = request_semi_sync(server) if settings.semi_sync else SemiSyncRequest.UNAVAILABLE
+        row_metadata = read_variable(server, "binlog_row_metadata") or ""
     return SourceInfo(
         dialect=connection.dialect,
         server=ServerIdentity(server_id, terms.server_uuid, member_of(group)),
-        endpoints=switch_endpoints(connection.endpoint, settings),
+        endpoints=switch_endpoints(endpoint, settings),
         gtids=gtids,
         checksum=terms.checksum,
         semi_sync=semi_sync is not SemiSyncRequest.UNAVAILABLE,
@@ -182,6 +188,16 @@ def check_and_register(
         group=group,
         has_left_group=has_left_group,
     )
+
+
+def _readers(settings: SourceSettings) -> Iterator[Reader]:
+    """Yield the readers that `check_and_register` calls besides `negotiate`, for `prefetch`."""
+    yield from (read_server_id, read_group, read_gtids, read_gtid_purged)
+    for name in ("log_bin", "binlog_format", "binlog_row_metadata"):
+        yield partial(read_variable, name=name)
+    if settings.semi_sync:
+        yield request_semi_sync
+    yield from (read_running_sources, read_binlog_engine, partial(read_variable, name="kingbus_clusters"))
 
 
 def switch_endpoints(endpoint: Address, settings: SourceSettings) -> tuple[Address, ...]:
@@ -203,60 +219,59 @@ def refusing_bad_replies(connection: ServerConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def _check_server(connection: ServerConnection, settings: SourceSettings) -> int:
+def _check_server(server: Queries, endpoint: Address, settings: SourceSettings) -> int:
     """Return the source's server_id. Raises Refused if it is this cluster's, or the source writes no binlog files."""
-    server_id = read_server_id(connection)
+    server_id = read_server_id(server)
     if server_id == settings.server_id:
         raise Refused(
-            f"the source at {connection.endpoint} has server_id {server_id}, the same as this cluster. "
-            "Change source.server_id"
+            f"the source at {endpoint} has server_id {server_id}, the same as this cluster. Change source.server_id"
         )
-    if read_variable(connection, "log_bin") == "0":
-        raise Refused(f"the source at {connection.endpoint} has binary logging disabled. Enable log_bin")
-    if engine := read_binlog_engine(connection):
+    if read_variable(server, "log_bin") == "0":
+        raise Refused(f"the source at {endpoint} has binary logging disabled. Enable log_bin")
+    if engine := read_binlog_engine(server):
         raise Refused(
-            f"the source at {connection.endpoint} has binlog_storage_engine = {engine}, which is not supported: "
+            f"the source at {endpoint} has binlog_storage_engine = {engine}, which is not supported: "
             "Kingbus needs binlog files in the traditional format. Remove that option and restart the server"
         )
     return server_id
 
 
-def _refuse_replica(connection: ServerConnection, replica: ReplicaIdentity) -> bool:
+def _refuse_replica(server: Queries, endpoint: Address, replica: ReplicaIdentity) -> bool:
     """Return whether the source is a running replica. Refuse a replica of this cluster, and one that does not log
     replicated transactions: those would never arrive, and no GTID would reveal the gap.
     """
-    sources = read_running_sources(connection)
+    sources = read_running_sources(server)
     if replica.uuid and replica.uuid.lower() in sources:
-        raise OwnReplica(f"the source at {connection.endpoint} {OWN_REPLICA}")
-    if sources and any(read_variable(connection, name) == "0" for name in ("log_replica_updates", "log_slave_updates")):
+        raise OwnReplica(f"the source at {endpoint} {OWN_REPLICA}")
+    if sources and any(read_variable(server, name) == "0" for name in ("log_replica_updates", "log_slave_updates")):
         raise Refused(
-            f"the source at {connection.endpoint} is a replica that does not log what it replicates, so Kingbus "
+            f"the source at {endpoint} is a replica that does not log what it replicates, so Kingbus "
             "would miss those transactions. Enable log_replica_updates (log_slave_updates) on it, promote it "
             "(STOP REPLICA; RESET REPLICA ALL), or replicate from its source"
         )
     return bool(sources)
 
 
-def _check_cluster_chain(connection: ServerConnection, replica: ReplicaIdentity) -> str:
+def _check_cluster_chain(server: Queries, endpoint: Address, replica: ReplicaIdentity) -> str:
     """Return the chain of Kingbus clusters that feed the source, or ''. Raises Refused if it includes this cluster."""
-    clusters = read_variable(connection, "kingbus_clusters") or ""
+    clusters = read_variable(server, "kingbus_clusters") or ""
     if not clusters:
         return ""
     first, *others = clusters.split(",")
     if replica.uuid in (first, *others):
         problem = "is this cluster itself" if first == replica.uuid else "replicates from this cluster"
         raise Refused(
-            f"the source at {connection.endpoint} {problem}, so it has no new transactions",
+            f"the source at {endpoint} {problem}, so it has no new transactions",
             advice=Message("Run ", suggest("source switch", "HOST:PORT"), " with the server that clients write to"),
         )
     # The source ends the dump when its chain changes, forcing a new check: two clusters may close a circle at once.
-    connection.query(f"SET @kingbus_clusters = {quote(clusters)}")
+    server.query(f"SET @kingbus_clusters = {quote(clusters)}")
     return clusters
 
 
-def _has_left(connection: ServerConnection, group: Group) -> bool:
+def _has_left(server: Queries, group: Group) -> bool:
     """Group Replication leaves its former members read-only. One that is writable again has become a plain server."""
-    return not group.is_online and (group.kind is GroupKind.GALERA or read_variable(connection, "read_only") == "1")
+    return not group.is_online and (group.kind is GroupKind.GALERA or read_variable(server, "read_only") == "1")
 
 
 def _group_warnings(group: Group | None) -> tuple[str, ...]:

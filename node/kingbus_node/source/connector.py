@@ -216,9 +216,12 @@ class Connector:
         """Connect. On a full source, give the poller a few seconds to get in first: see `reserved_connection`."""
         settings = self._settings
         interrupter = self._context.interrupter
+        is_promotion = (switch := self._pending_switch()) is not None and switch.is_promotion
 
         def connect() -> ServerConnection:
-            connection = ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track, timeout)
+            connection = ServerConnection.open(
+                endpoint, settings, interrupter.wakeup, interrupter.track, timeout, takes_batches=is_promotion
+            )
             connection.set_timeout(timeout)
             return connection
 

@@ -45,7 +45,8 @@ class Switch:
       timeouts.
     `accept_purged`: GTIDs that the source has purged and the log lacks count as executed and purged.
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
-    `is_promotion`: applications are waiting for the switch.
+    `is_promotion`: applications are waiting for the switch. The server is a managed one, so it takes batches of
+      queries.
     `has_newest`: the server is known to have got the log's newest transaction from this cluster. That spares the check
       for a reused GTID, for which the server reads its binlog up to that transaction.
     """

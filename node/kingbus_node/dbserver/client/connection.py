@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import io
-import itertools
 import os
 import select
 import socket
@@ -47,7 +46,7 @@ from kingbus_node.dbserver.errors import (
     Stopped,
     Unanswered,
 )
-from kingbus_node.dbserver.queries import Queries, Row
+from kingbus_node.dbserver.queries import Answer, Queries, Row
 from kingbus_node.util import keepalive, pem, runtime, text_files
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.server_text import cut_error
@@ -464,6 +463,7 @@ class ServerConnection(Queries):
         self.endpoint = endpoint
         self.user = user
         self.dialect = Dialect.of(client.server_version)
+        self.takes_batches = bool(client.client_flag & CLIENT.MULTI_STATEMENTS)
         self.timeout = QUERY_TIMEOUT
         self.tls = client.tls_version
         self.warnings = client.warnings
@@ -480,6 +480,7 @@ class ServerConnection(Queries):
         login: ClientLogin | None = None,
         *,
         account: tuple[str, bytes] | None = None,
+        takes_batches: bool = False,
     ) -> ServerConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
@@ -487,6 +488,7 @@ class ServerConnection(Queries):
           waits.
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
         `account`: a user and password, in place of those that `settings` names.
+        `takes_batches`: `enable_multi_statements` within the login. Proxies and binlog servers may not support them.
         """
         if login is not None:
             account = login.user, login.password
@@ -494,6 +496,8 @@ class ServerConnection(Queries):
 
         def log_in(settings: SourceSettings) -> ServerConnection:
             client = _Client(endpoint.host, user, password, settings, timeout, login)
+            if takes_batches:
+                client.client_flag |= CLIENT.MULTI_STATEMENTS
             sock = _dial(endpoint, wakeup, timeout)
             try:
                 if on_connect is not None:
@@ -546,17 +550,31 @@ class ServerConnection(Queries):
         self._client.set_timeout(seconds)
 
     def query(self, sql: str) -> Sequence[Row]:
-        return tuple(map(_as_text, self._fetch(sql)[1]))
+        with self._cursor() as cursor:
+            cursor.execute(sql)
+            return tuple(map(_as_text, cursor.fetchall()))
 
     def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
+        return self.ask_batch([sql])[0].as_table()
+
+    def ask_batch(self, queries: Sequence[str]) -> list[Answer]:
         """Replace bytes that are not UTF-8: SHOW quotes clients' statements as they came, and cuts them at any byte."""
+        answers = []
         self._client.use_unicode = False
         try:
-            names, rows = self._fetch(sql)
+            with self._cursor() as cursor:
+                cursor.execute("; ".join(queries))
+                answers.append(_read_answer(cursor))
+                for _ in queries[1:]:
+                    self._client.reset_reply_limits()
+                    if not cursor.nextset():
+                        raise Disconnected(f"{self.endpoint} answered only {len(answers)} of {len(queries)} queries")
+                    answers.append(_read_answer(cursor))
+        except (QueryError, Refused) as error:
+            answers.append(Answer(error=error))
         finally:
             self._client.use_unicode = True
-        # In SHOW SLAVE HOSTS, MySQL 5.7 leaves out the last value for a replica that has no UUID.
-        return [dict(itertools.zip_longest(names, map(_decode, row))) for row in rows]
+        return answers
 
     def query_raw(self, sql: bytes) -> RawResult:
         """Run a statement whose result may have any size. A caller that stops early must close the connection."""
@@ -574,8 +592,9 @@ class ServerConnection(Queries):
         return RawResult(receive)
 
     def enable_multi_statements(self) -> None:
-        """Enable multiple statements per query (COM_SET_OPTION), which `run` needs."""
+        """Enable multiple statements per query (COM_SET_OPTION), which `run` and `ask_batch` need."""
         self.execute(b"\x1b\0\0")
+        self.takes_batches = True
 
     def run(self, statements: Sequence[str]) -> None:
         """Send statements together, stopping at the first error. Raises QueryError, Refused or Disconnected.
@@ -585,13 +604,6 @@ class ServerConnection(Queries):
             cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[call-overload]
             while cursor.nextset():
                 pass
-
-    def _fetch(self, sql: str) -> tuple[list[str], Sequence[Sequence[Any]]]:
-        with self._cursor() as cursor:
-            cursor.execute(sql)
-            names = [column[0] for column in cursor.description or ()]
-            rows = cursor.fetchall()
-        return names, rows
 
     @contextlib.contextmanager
     def _cursor(self) -> Iterator[pymysql.cursors.Cursor]:
@@ -629,9 +641,11 @@ class ServerConnection(Queries):
         `connect_state`: where a MariaDB dump by GTID starts, like a replica's gtid_slave_pos.
         """
         if connect_state is not None:
-            self.query(f"SET @slave_connect_state='{connect_state}'")
-            self.query("SET @slave_gtid_strict_mode=0")
-            self.query("SET @slave_gtid_ignore_duplicates=0")
+            self.query_all(
+                f"SET @slave_connect_state='{connect_state}'",
+                "SET @slave_gtid_strict_mode=0",
+                "SET @slave_gtid_ignore_duplicates=0",
+            )
         link = self.detach(wakeup)
         try:
             link.backlog = self._client.encode(_packet(command))
@@ -756,6 +770,11 @@ def _padded(command: bytes) -> bytes:
     if len(command) > _RESERVED_LENGTH:
         raise Disconnected(f"a command of {len(command)} bytes is too long for a reserved thread")
     return _packet(command.ljust(_RESERVED_LENGTH, b" " if command[0] == COMMAND.COM_QUERY else b"\0"))
+
+
+def _read_answer(cursor: pymysql.cursors.Cursor) -> Answer:
+    names = [column[0] for column in cursor.description or ()]
+    return Answer(names, tuple(tuple(map(_decode, row)) for row in cursor.fetchall()))
 
 
 def _decode(value: bytes | None) -> str | None:

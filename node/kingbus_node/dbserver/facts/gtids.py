@@ -57,13 +57,11 @@ class ServerGtids:
 def read_gtids(server: Queries) -> ServerGtids:
     """Raises BinlogError for values that are not GTIDs."""
     if server.dialect.is_mariadb:
-        applied = MariadbState.parse(server.required_value("SELECT @@GLOBAL.gtid_slave_pos"))
-        return ServerGtids(
-            MariadbState.parse(server.required_value("SELECT @@GLOBAL.gtid_binlog_state")), applied=applied
-        )
+        applied, logged = server.required_values("SELECT @@GLOBAL.gtid_slave_pos", "SELECT @@GLOBAL.gtid_binlog_state")
+        return ServerGtids(MariadbState.parse(logged), applied=MariadbState.parse(applied))
     # Read gtid_owned first, so that a transaction that commits in between is not missed.
-    committing = parse_gtid_owned(server.required_value("SELECT @@GLOBAL.gtid_owned"))
-    return ServerGtids(GtidSet.parse(server.required_value("SELECT @@GLOBAL.gtid_executed")), committing)
+    owned, executed = server.required_values("SELECT @@GLOBAL.gtid_owned", "SELECT @@GLOBAL.gtid_executed")
+    return ServerGtids(GtidSet.parse(executed), parse_gtid_owned(owned))
 
 
 def parse_gtid_owned(text: str) -> GtidSet:

@@ -57,3 +57,8 @@ class SemiSync:
 
 def read_semi_sync(server: Queries) -> SemiSync:
     return SemiSync.of(read_variables(server, SEMI_SYNC_VARIABLES), read_status_like(server, "rpl_semi_sync%"))
+
+
+def has_old_semi_sync_names(server: Queries) -> bool:
+    """Return `SemiSync.has_old_names`, with one query less than `read_semi_sync`."""
+    return SemiSync.of(read_variables(server, SEMI_SYNC_VARIABLES), Variables({})).has_old_names

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from typing import ClassVar, Final
@@ -21,7 +22,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
-from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
+from kingbus_node.dbserver.facts.semi_sync import has_old_semi_sync_names, read_semi_sync
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
@@ -54,6 +55,8 @@ _ER_STARTUP: Final = 1408
 """MariaDB cannot set event_scheduler, because its event table is corrupt."""
 _ER_WRONG_VALUE_FOR_VAR: Final = 1231
 _LATE: Final = "the change was not made in time, and another node may be the leader by now"
+_CLOCK_LIFETIME: Final = 0.25
+"""Seconds for which a reading of the server's clock is used. It is short, because that clock may be set back."""
 
 KILL_ROUNDS: Final = 20  # a client that was logging in shows up in a later round
 _KILLED_WAIT: Final = 1.0  # seconds
@@ -86,6 +89,8 @@ class ManagedServer(ABC):
         self.dialect = server.dialect
         self._reconnect = reconnect
         self._old_plugin = old_plugin
+        self._last_clock_offset = 0.0
+        self._clock_expires_at = -math.inf
         self._origins = OriginReader()
         self._repeats = RepeatReader()
         self._skips = SkipReader()
@@ -104,12 +109,10 @@ class ManagedServer(ABC):
         """Run the statements as one batch, or none of them if `deadline` has passed when the server receives it."""
         batch = list(statements)
         if deadline is not None:
-            clock = float(self._server.required_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
-            # read after the server's clock, so that the deadline errs on the early side
-            left = deadline - runtime.monotonic()
-            if left <= 0:
+            offset = self._clock_offset()
+            if deadline <= runtime.monotonic():
                 raise DeadlineMissedError(_LATE)
-            condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
+            condition = f"UNIX_TIMESTAMP(NOW(6)) < {deadline + offset:.6f}"
             batch.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
         try:
             self._server.run(*batch, timeout=timeout)
@@ -117,6 +120,17 @@ class ManagedServer(ABC):
             if error.code == _ER_WRONG_VALUE_FOR_VAR and "too late" in error.whole_text:
                 raise DeadlineMissedError(_LATE) from error
             raise
+
+    def _clock_offset(self) -> float:
+        """Return a lower bound on the server's Unix time minus `time.monotonic`, so that deadlines err on the early
+        side. Changes that directly follow each other share one reading.
+        """
+        asked_at = runtime.monotonic()
+        if asked_at >= self._clock_expires_at:
+            clock = float(self._server.required_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
+            self._last_clock_offset = clock - runtime.monotonic()
+            self._clock_expires_at = asked_at + _CLOCK_LIFETIME
+        return self._last_clock_offset
 
     def _set(self, deadline: float | None, values: Mapping[str, str]) -> None:
         self.execute(deadline, _set_globals(values))
@@ -142,9 +156,7 @@ class ManagedServer(ABC):
         self._set(deadline, {old_variable(name) if old else name: value for name, value in values.items()})
 
     def _has_old_plugin(self) -> bool:
-        return self.dialect.has_two_semi_sync_plugins and (
-            self._old_plugin or read_semi_sync(self._server).has_old_names
-        )
+        return self.dialect.has_two_semi_sync_plugins and (self._old_plugin or has_old_semi_sync_names(self._server))
 
     # Reading
 
@@ -366,6 +378,7 @@ class ManagedServer(ABC):
             # The server goes on with a statement whose client has timed out.
             self.close()
             self._server, self.cluster = self._reconnect()
+            self._clock_expires_at = -math.inf
             if waiting := describe_running_stop(self._server, self.cluster):
                 raise StillStopping(waiting) from error
             self.execute(deadline, statement, timeout=timeout)

@@ -21,6 +21,8 @@ from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.managed.requirements import refuse_member, refuse_service
+from kingbus_node.dbserver.prefetch import prefetch
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -55,26 +57,36 @@ def _log_in(
     endpoint: Address, settings: SourceSettings, uuid: str, wakeup: Wakeup, on_connect: OnConnect | None
 ) -> tuple[Executor, ClusterIdentity]:
     administrator = admin_settings(settings)
-    connection = ServerConnection.open(endpoint, administrator, wakeup, on_connect, RESPONSE_TIMEOUT)
+    connection = ServerConnection.open(
+        endpoint, administrator, wakeup, on_connect, RESPONSE_TIMEOUT, takes_batches=True
+    )
     try:
         connection.set_timeout(RESPONSE_TIMEOUT)
-        connection.enable_multi_statements()
         dialect = connection.dialect
         if not dialect.is_mariadb and not dialect.can_be_managed:  # an old MariaDB can at least be polled
             raise Refused(
                 f"{endpoint} is MySQL {dialect.version_text}, but failover needs MySQL 8.0.26 or newer: upgrade it, "
                 "or set source.failover.mode to off"
             )
-        # Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax.
-        connection.query(
-            f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
-            f"wait_timeout = {_IDLE_TIMEOUT}"
-        )
-        refuse_member(read_group(connection))
-        refuse_service(read_management(connection))
-        connection_id = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
+        server = prefetch(connection, _set_up_session, _read_connection_id, read_management, read_group)
+        _set_up_session(server)
+        refuse_member(read_group(server))
+        refuse_service(read_management(server))
+        connection_id = _read_connection_id(server)
         accounts = frozenset((read_user(settings), read_user(administrator)))
         return RealExecutor(connection), ClusterIdentity(connection_id, accounts, uuid, settings.server_id)
     except BaseException:
         connection.close()
         raise
+
+
+def _set_up_session(server: Queries) -> None:
+    """Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax."""
+    server.query(
+        f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
+        f"wait_timeout = {_IDLE_TIMEOUT}"
+    )
+
+
+def _read_connection_id(server: Queries) -> int:
+    return int(server.required_value("SELECT CONNECTION_ID()") or 0)

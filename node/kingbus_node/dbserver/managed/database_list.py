@@ -25,10 +25,15 @@ class DatabaseList:
 
 def read_database_list(server: Queries, status: Variables) -> DatabaseList | None:
     """Return the list, or None if it would be incomplete. `status` has `CREATIONS_STATUS`. Raises ServerError."""
-    rows = server.query(f"SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT {_MOST_DATABASES + 1}")
-    names = [str(name).lower() for (name,) in rows]
+    names = read_database_names(server)
     sees_all = "mysql" in names
     if not sees_all or len(names) > _MOST_DATABASES:
         return None
     own = frozenset(name for name in names if name not in _IGNORED and not name.startswith(_DIRECTORY_PREFIX))
     return DatabaseList(own, int(status[CREATIONS_STATUS]))
+
+
+def read_database_names(server: Queries) -> list[str]:
+    """Return the names in lower case, but only one more than `read_database_list` accepts."""
+    rows = server.query(f"SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT {_MOST_DATABASES + 1}")
+    return [str(name).lower() for (name,) in rows]

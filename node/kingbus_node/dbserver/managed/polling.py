@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from kingbus_node.dbserver.cascades import CascadeReader
-from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.access import ACCESS_VARIABLES, Access
@@ -19,6 +20,7 @@ from kingbus_node.dbserver.facts.group import read_group
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC_STATUS, SEMI_SYNC_VARIABLES, SemiSync
+from kingbus_node.dbserver.facts.sessions import read_registered_replicas, read_sessions
 from kingbus_node.dbserver.facts.variables import Variables, read_persisted, read_status, read_variables
 from kingbus_node.dbserver.managed.blockers import backup_lock_holder
 from kingbus_node.dbserver.managed.cluster_sessions import (
@@ -26,7 +28,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_other_readers,
     describe_running_stop,
 )
-from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list
+from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list, read_database_names
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.quick_skips import SKIP_STATUS, SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
@@ -43,6 +45,7 @@ from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, up
 from kingbus_node.dbserver.managed.variable_origins import MODE_VARIABLES, OriginReader, Origins
 from kingbus_node.dbserver.markers import has_unfinished_work, is_held_by_command, read_marks
 from kingbus_node.dbserver.parallel_apply import PARALLEL_VARIABLES, has_few_workers
+from kingbus_node.dbserver.prefetch import Reader, prefetch
 from kingbus_node.dbserver.queries import Queries
 
 BOOT_TIME: Final = (
@@ -66,7 +69,7 @@ _POLLED_VARIABLES: Final = (
 
 
 def poll_server(
-    server: Queries,
+    connection: Queries,
     cluster: ClusterIdentity,
     origin_reader: OriginReader,
     repeat_reader: RepeatReader,
@@ -76,10 +79,11 @@ def poll_server(
     is_routine: bool,
 ) -> PolledServer:
     """Read a server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
-    dialect = server.dialect
+    dialect = connection.dialect
+    server = prefetch(connection, *_first_readers(dialect))
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_polled_variables(server)
-    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *SKIP_STATUS))
+    status = _read_polled_status(server)
     access = Access.of(dialect, variables)
     semi_sync = SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
@@ -88,14 +92,15 @@ def poll_server(
     persisted = read_persisted(server)
     mode_changed, starts_fenced = _startup_state(server, variables, persisted, access, origins)
     blockers = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
+    disabled_events = _disabled_events(server)
+    databases = read_database_list(server, status)
     # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
     # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
     channels = read_channels(server)
     may_be_loading = not channels and ((is_routine and access.is_read_only) or not read_gtids(server).executed)
+    server = prefetch(connection, *_last_readers(channels, may_be_loading=may_be_loading))
     has_list = None if may_be_loading else _has_list(server)
     upstream = _upstream(server, channels, has_list) if channels else None
-    disabled_events = _disabled_events(server)
-    databases = read_database_list(server, status)
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
     # With semi-sync on, a waiting commit could block the statements that list binlogs.
@@ -142,14 +147,38 @@ def poll_server(
     )
 
 
+def _first_readers(dialect: Dialect) -> Iterator[Reader]:
+    """Yield the readers that every poll starts with, in the order in which it calls them."""
+    yield from (read_group, read_polled_variables, _read_polled_status, read_sessions, read_registered_replicas)
+    yield from (read_boot, read_persisted if dialect.has_set_persist else _has_set_mode, read_grants)
+    yield from (_disabled_events, read_database_names, read_channels)
+
+
+def _last_readers(channels: Sequence[ChannelStatus], *, may_be_loading: bool) -> Iterator[Reader]:
+    """Yield the readers that end a poll of a server with these channels, in the order in which it calls them."""
+    if not may_be_loading:
+        yield _has_list
+    if channels:
+        yield partial(_upstream, channels=channels, has_list=None)
+    yield from (read_gtids, read_gtid_purged, is_held_by_command, read_persisted, has_unfinished_work, read_marks)
+    if channels:
+        yield from (read_sessions, _describe_backup)
+
+
+def _read_polled_status(server: Queries) -> Variables:
+    return read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *SKIP_STATUS))
+
+
 def read_polled_variables(server: Queries) -> Variables:
     return read_variables(server, (*_POLLED_VARIABLES, *server.dialect.required_for_failover))
 
 
 def read_upstream(server: Queries) -> Upstream | None:
     """Return the state of replication, or None if the server is no replica. This is cheaper than a poll."""
-    channels = read_channels(server)
-    return _upstream(server, channels, _has_list(server)) if channels else None
+    if not (channels := read_channels(server)):
+        return None
+    server = prefetch(server, _has_list, partial(_upstream, channels=channels, has_list=None))
+    return _upstream(server, channels, _has_list(server))
 
 
 def _upstream(server: Queries, channels: Sequence[ChannelStatus], has_list: bool | None) -> Upstream:
@@ -207,13 +236,18 @@ def _startup_state(
     if origins is not None:
         fenced = all(persisted.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
         return origins.mode_changed, fenced and variables.get("persisted_globals_load") == "ON"
+    if _has_set_mode(server):
+        return True, None
+    return False, access.is_fenced and access.is_read_only
+
+
+def _has_set_mode(server: Queries) -> bool:
+    """Return whether a statement has set the access mode since startup. Only MariaDB answers this."""
     changed = server.required_value(
         "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
         "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
     )
-    if changed != "0":
-        return True, None
-    return False, access.is_fenced and access.is_read_only
+    return changed != "0"
 
 
 def read_boot(server: Queries) -> int:
