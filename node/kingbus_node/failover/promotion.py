@@ -440,12 +440,7 @@ class PromotionRunner:
             server.enable_semi_sync(self._topology.deadline())
         try:
             with progress.step(Stage.SWITCH, target):
-                self._switcher.switch_paused(
-                    leader_term,
-                    {"endpoints": [str(target)]},
-                    is_promotion=True,
-                    has_newest=seen.has_applied_newest(target),
-                )
+                self._switcher.switch_to_promoted(leader_term, target, has_newest=seen.has_applied_newest(target))
         except (CommandRejected, ServerError):
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())

@@ -289,6 +289,8 @@ class IngestManager:
             leader_term.check()
             now = time.monotonic()
             status = self.status()
+            if switch.is_promotion and status.endpoint == switch.endpoint and status.error and not status.identity:
+                return status.error  # it is down or unfit. No server takes writes while this is retried
             refused_at = (refused_at or now) if status.state is SourceState.REFUSED else None
             if now - started >= FIRST_EVENT_TIMEOUT or (refused_at is not None and now - refused_at >= REFUSAL_TIMEOUT):
                 return status.error or f"no events were received from it for {now - started:.0f} s"

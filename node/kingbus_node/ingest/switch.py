@@ -43,6 +43,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.suggestions import suggest
@@ -186,7 +187,7 @@ class SourceSwitcher:
     @contextlib.contextmanager
     def paused(self, leader_term: LeaderTerm) -> Iterator[None]:
         """Pause the reader once all that it has read is committed. It resumes after an error, or through
-        `switch_paused`.
+        `switch_paused` or `switch_to_promoted`.
         """
         if not self._ingest.pause(leader_term, COMMIT_TIMEOUT):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
@@ -204,8 +205,6 @@ class SourceSwitcher:
         force: bool = False,
         accept_purged: bool = False,
         reset_log: bool = False,
-        is_promotion: bool = False,
-        has_newest: bool = False,
     ) -> None:
         """Check the new source and start reading from it. Call this inside `paused`. For the options, see `Switch`."""
         result = self._check_source(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
@@ -215,7 +214,19 @@ class SourceSwitcher:
             wanted = replace(wanted, forced=())
         elif result.missing and isinstance(state.executed, MariadbState):
             wanted = replace(wanted, forced=(*wanted.forced, ForcedSwitch(result.missing, state.executed.to_json())))
-        switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force, is_promotion, has_newest)
+        switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
+        self._switch(leader_term, switch)
+
+    def switch_to_promoted(self, leader_term: LeaderTerm, endpoint: Address, *, has_newest: bool) -> None:
+        """Start reading from a candidate that has applied the whole log. Call this inside `paused`.
+
+        Applications are waiting, so there is no preflight. That only waits for a server to catch up, and gives better
+        advice: the reader checks the same before it requests a dump. For `has_newest`, see `Switch`.
+        """
+        wanted = settings.after_switch(self._config, self._log.state.metadata, {"endpoints": [str(endpoint)]})
+        self._switch(leader_term, settings.Switch(wanted, endpoint, is_promotion=True, has_newest=has_newest))
+
+    def _switch(self, leader_term: LeaderTerm, switch: settings.Switch) -> None:
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
             raise CommandRejected(Message("cannot replicate from the new source: ", reason, ". Nothing was changed"))
