@@ -38,6 +38,7 @@ class MemberStatus:
     :param contact: seconds since the leader sent the newest message that the member has responded to
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
     :param slow: why the member is much slower than a quorum of the others; None if it is not
+    :param silence: seconds since a connected member has sent anything. Unlike `contact`, this outlasts an election
     """
 
     name: str
@@ -53,6 +54,7 @@ class MemberStatus:
     contact: float | None = None
     in_flight_bytes: int | None = None
     slow: Slowness | None = None
+    silence: float = 0.0
 
     @property
     def votes(self) -> bool:
@@ -228,4 +230,5 @@ class MemberTable:
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,
             slow=None if leadership is None else leadership.slowness(address),
+            silence=max(0.0, time.monotonic() - link.last_received) if link else 0.0,
         )

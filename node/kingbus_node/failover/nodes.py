@@ -26,6 +26,14 @@ def replica_address(config: Config) -> Address | None:
     return None if peer is None else Address(peer.host, listen.port)
 
 
+def down_after(config: Config, *, is_receiving: bool) -> float:
+    """Return the seconds of silence after which a node counts as down. `is_receiving`: the leader hears the source.
+    Otherwise the node may have been lost with the source, and a failover must not wait for it.
+    """
+    raft = config.raft
+    return raft.isolation if is_receiving else min(raft.isolation, raft.election_timeout)
+
+
 def node_addresses(
     members: Iterable[MemberStatus], info_of: Callable[[str], Mapping[str, str]], isolation: float
 ) -> dict[Address, bool]:
@@ -38,6 +46,6 @@ def node_addresses(
             address = Address.parse(info_of(member.address).get(INFO_SERVE, ""))
         except ValueError:
             continue
-        is_up = member.leader or (member.reachable and (member.contact or 0.0) < isolation)
+        is_up = member.leader or (member.reachable and max(member.contact or 0.0, member.silence) < isolation)
         nodes[address] = is_up or nodes.get(address, False)  # several nodes may advertise one load balancer
     return nodes

@@ -21,7 +21,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
-from kingbus_node.failover.nodes import node_addresses
+from kingbus_node.failover.nodes import down_after, node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
 from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.restarts import boot_changes
@@ -226,6 +226,7 @@ class Topology:
         source = first_endpoint(config, state.metadata)
         outage = self._outage
         silence = self._host_silence
+        reader = self._ingest.status()
         return Observation(
             config=config,
             polls={
@@ -234,8 +235,8 @@ class Topology:
             },
             state=state,
             source=source,
-            reader=self._ingest.status(),
-            nodes=node_addresses(members, self._cluster.info_of, config.raft.isolation),
+            reader=reader,
+            nodes=node_addresses(members, self._cluster.info_of, down_after(config, is_receiving=reader.is_receiving)),
             has_other_voter=any(member.votes and not member.leader for member in members),
             filtered_users=frozenset(self._filtered_users()),
             repoint_failures=self._repoint_failures.copy(),
