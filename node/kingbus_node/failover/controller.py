@@ -6,7 +6,7 @@ The rules:
    that server has applied the whole log. From then on, waiting commits on the old source never return.
 2. Only the leader makes a server writable, and only after the metadata names it and its commits wait for this cluster.
    Statements from a paused former leader miss their deadline (`ManagedServer.execute`). A new leader waits until all
-   such deadlines have passed before it changes any access mode.
+   such deadlines have passed before it changes any access mode. Until then it only polls, and repoints candidates.
 3. The goal is stored in the metadata key ``promotion``, and the remaining work is derived from the servers' state.
    Every step is idempotent, so any leader can resume or restart a promotion.
 4. Servers start fenced. A server with transactions that are not in the log stays fenced; no client saw them commit.
@@ -80,6 +80,7 @@ from kingbus_node.util.suggestions import suggest
 logger = logging.getLogger(__name__)
 
 _ROUND_INTERVAL: Final = 0.25
+_EARLY_ROUND_INTERVAL: Final = 0.05
 _COMMAND_TIMEOUT: Final = 150.0
 """Seconds that a request waits for a promotion to finish. The promotion continues afterwards."""
 _RETRY_WINDOW: Final = 600.0
@@ -389,9 +390,7 @@ class FailoverController:
         """Keep the managed servers in their intended state until the term ends or polling is turned off."""
         self._drainer.reset()
         self.doubts.reset()
-        start_at = runtime.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
-        while not self.thread.is_over(leader_term) and (left := start_at - runtime.monotonic()) > 0:
-            self._sleep(leader_term, left)
+        self._await_former_deadlines(leader_term)
         if (writable := self.topology.metadata.writable) and writable.closing:
             self.topology.outdate(self.topology.source())  # the last leader may have stopped its writes after that poll
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
@@ -403,6 +402,13 @@ class FailoverController:
             self._sleep(leader_term, until_due if 0 < until_due < _ROUND_INTERVAL else _ROUND_INTERVAL)
         self._errors = []  # they would be stale when this node leads again
         self._automatic.reset()
+
+    def _await_former_deadlines(self, leader_term: LeaderTerm) -> None:
+        """Wait until no statement of a former leader can take effect: see rule 2."""
+        start_at = runtime.monotonic() + self.topology.config.raft.election_timeout
+        while not self.thread.is_over(leader_term) and runtime.monotonic() < start_at:
+            self._run_task(self._reconciler.repoint_for_failover, leader_term)
+            self._sleep(leader_term, max(0.0, min(_EARLY_ROUND_INTERVAL, start_at - runtime.monotonic())))
 
     def _tasks(self) -> Iterator[Callable[[LeaderTerm], None]]:
         yield from (self._settle_failover, self.topology.forget_retired)

@@ -23,8 +23,9 @@ from kingbus_node.failover.decisions import (
 from kingbus_node.failover.fenced_writes import FencedWrites
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import Progress, PromotionRunner
+from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
-from kingbus_node.failover.repoint import Repointer
+from kingbus_node.failover.repoint import Repointer, holds_up_failover
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.topology import Topology, with_known_source
@@ -121,6 +122,21 @@ class TopologyReconciler:
         # These problems end the protection, for which a read replica does not count. Its own status shows its state.
         if texts := [text for endpoint, text in problems if not seen.is_reads_only(endpoint)]:
             raise CommandRejected("; ".join(texts))
+
+    def repoint_for_failover(self, leader_term: LeaderTerm) -> None:
+        """Repoint the candidates that have lost their node together with the source. Raises CommandRejected.
+
+        A new leader may do this at once. It changes no access mode, and a former leader records a promotion or a
+        repointing before it sends a statement for it.
+        """
+        seen = self._topology.observe()
+        if not seen.is_managed or seen.metadata.promotion is not None or seen.metadata.awaits_source:
+            return
+        for endpoint in seen.polls:
+            if (status := seen.status(endpoint)) is None or is_repointing(endpoint, seen.state):
+                continue
+            if seen.is_stranded(endpoint, status) and holds_up_failover(seen, endpoint):
+                self._repointer.check(leader_term, seen, endpoint, status, urgent=False)
 
     def _correct_replica(self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
         seen, status = self._topology.observe_again(leader_term, endpoint, server)

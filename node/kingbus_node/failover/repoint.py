@@ -26,6 +26,7 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -37,10 +38,13 @@ _NODE_DOWN_PATIENCE: Final = 1.0
 """The same while its node is down. A node that only reconnects to the leader, or meets a new one, is back sooner."""
 _NODE_LOST_PATIENCE: Final = 0.5
 """The same if the replica has lost its connection to that node too."""
+_SOURCE_SILENT_AFTER: Final = 0.5
+"""Seconds that a new leader gets to reach the source, and to hear from the other nodes."""
+_NEXT_POLL_TIMEOUT: Final = 0.5
 _CONNECT_TIMEOUT: Final = 4.0
 _STALE_ERROR_TIME: Final = 0.3
 """Seconds after its start in which a receiver may still show the error of its previous address."""
-_POLL_INTERVAL: Final = 0.05
+_POLL_INTERVAL: Final = 0.02
 
 
 @dataclass(slots=True)
@@ -55,8 +59,7 @@ class _Wait:
     def record_node(self, now: float, *, is_down: bool) -> None:
         self.node_down_since = min(self.node_down_since, now) if is_down else math.inf
 
-    def is_over(self, now: float, *, urgent: bool, is_connected: bool) -> bool:
-        node_patience = _NODE_DOWN_PATIENCE if is_connected else _NODE_LOST_PATIENCE
+    def is_over(self, now: float, node_patience: float, *, urgent: bool) -> bool:
         if now - self.node_down_since >= node_patience and not self.has_failed:
             return True
         return now - self.since >= (_URGENT_PATIENCE if urgent else _PATIENCE)
@@ -94,8 +97,7 @@ class Repointer:
         if status.stopping:
             self._report_stopping(endpoint, status.stopping)
             return True
-        is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED
-        if not wait.is_over(now, urgent=urgent, is_connected=is_connected):
+        if not wait.is_over(now, _node_patience(seen, endpoint, status), urgent=urgent):
             return True
         if lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:
@@ -105,6 +107,8 @@ class Repointer:
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
                 self._topology.clear_repoint_failure(endpoint)
                 del self._waits[endpoint]
+                if holds_up_failover(seen, endpoint):
+                    self._await_poll(endpoint)
             except StillStopping as error:
                 self._report_stopping(endpoint, str(error))
             except (ServerError, CommandRejected) as error:
@@ -116,8 +120,32 @@ class Repointer:
                 lock.release()
         return True
 
+    def _await_poll(self, endpoint: Address) -> None:
+        """Wait for the poll after which a changed candidate can be chosen, so that this round can start a failover."""
+        wait_until(lambda: not self._topology.observe().poll(endpoint).outdated, _NEXT_POLL_TIMEOUT, _POLL_INTERVAL)
+
     def _report_stopping(self, endpoint: Address, waiting: str) -> None:
         self._topology.note_repoint_failure(endpoint, f"waiting to repoint {endpoint}: {waiting}")
+
+
+def holds_up_failover(seen: Observation, endpoint: Address) -> bool:
+    """Return whether the source is silent, and a failover to this stranded server would have to repoint it first."""
+    if not _is_source_silent(seen) or seen.is_reads_only(endpoint):
+        return False
+    return endpoint not in seen.promotable() or seen.missing_count(endpoint) > 0
+
+
+def _is_source_silent(seen: Observation) -> bool:
+    return not seen.reader.is_receiving and seen.poll(seen.source).age >= _SOURCE_SILENT_AFTER
+
+
+def _node_patience(seen: Observation, endpoint: Address, status: PolledServer) -> float:
+    """Return the seconds for which a stranded replica is left at a node that is down."""
+    if holds_up_failover(seen, endpoint):
+        return 0.0
+    if status.upstream is None or status.upstream.receiver is not Receiver.CONNECTED:
+        return _NODE_LOST_PATIENCE
+    return _URGENT_PATIENCE if _is_source_silent(seen) else _NODE_DOWN_PATIENCE  # a failover goes first
 
 
 def _can_leave_dead_node(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
