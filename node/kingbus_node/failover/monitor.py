@@ -34,6 +34,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -223,13 +224,19 @@ class _Poller:
         """Poll the server once, and publish the result as `last_poll`. Raises ServerError."""
         server = self._connection()
         started = runtime.monotonic()
-        if started >= self._account_check_at:
-            self._account_problem, valid_for = _check_account(server, self._endpoint, self._settings)
-            self._account_check_at = started + valid_for
+        account_check = None
+        if started >= self._account_check_at:  # beside the poll, because a failover waits for a new leader's first one
+            account_check = in_thread("account-check", partial(_check_account, server, self._endpoint, self._settings))
         state = self._log.state  # before the poll: see `failover.observation`
         log_gtids = state.executed
         self._lag.sample(started, log_gtids)
-        status = self._with_other_blockers(self._poll(server, started))
+        try:
+            status = self._poll(server, started)
+        finally:
+            if account_check is not None:
+                self._account_problem, valid_for = account_check.result()
+                self._account_check_at = started + valid_for
+        status = self._with_other_blockers(server, status)
         may_change = not self._interrupter.stopped.is_set() and self._may_change(self._endpoint, status)
         assert self._applier is not None
         awaited_lock = self._applier.check(status, is_lagging=self.last_poll.lag.at_least > 0, may_change=may_change)
@@ -266,10 +273,10 @@ class _Poller:
             self._server.close()
             self._server = None
 
-    def _with_other_blockers(self, status: PolledServer) -> PolledServer:
+    def _with_other_blockers(self, server: ManagedServer, status: PolledServer) -> PolledServer:
         """Add the obstacles to a promotion that are not read in every poll: binlog filters and the account."""
         if self._binlog_filters is None:
-            self._binlog_filters = self._filters(status)
+            self._binlog_filters = self._filters(server, status)
         if filters := self._binlog_filters:
             status = replace(status, binlog_filters=filters, blockers=(*status.blockers, *filters))
         if self._account_problem:
@@ -336,13 +343,19 @@ class _Poller:
         self._whole = _WholePoll(now, ChangeCheck(server.queries), server.poll(is_routine=True))
         return self._whole.status
 
-    def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
-        """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
+    def _filters(self, server: ManagedServer, status: PolledServer) -> tuple[str, ...] | None:
+        """Describe the server's binlog filters; None to retry later. On a server that may have waiting commits, that
+        can hang, and so gets its own connection.
+        """
         has_moved = status.gtids.executed != (self.last_poll.status or status).gtids.executed
         if not has_moved and (status.commits_waiting or runtime.monotonic() < self._filters_at):
             return None
-        with contextlib.suppress(ServerError), self._connect(self._endpoint, self._settings, self._uuid) as server:
-            return server.binlog_filters()
+        if status.upstream is not None and not status.semi_sync.is_enabled:
+            with contextlib.suppress(QueryError, Refused):
+                return server.binlog_filters()
+        else:
+            with contextlib.suppress(ServerError), self._connect(self._endpoint, self._settings, self._uuid) as other:
+                return other.binlog_filters()
         self._filters_at = runtime.monotonic() + _PRIVILEGE_CHECK_INTERVAL
         return None
 
