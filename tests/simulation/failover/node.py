@@ -14,11 +14,12 @@ from kingbus_node.failover.nodes import INFO_SERVE
 from kingbus_node.failover.rejoin_decisions import RejoinDecision
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import RewindProcess
+from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.util.addresses import Address
 
 from .network import Session, WatchSession
-from .reader import Reader, Switcher
+from .reader import Reader
 from .scheduler import Process
 
 
@@ -31,7 +32,7 @@ class Node:
         self.live, self.membership = LiveConfig(world.config), self
         self._handlers, self._members = {}, (None, ())
         self._reader = Reader(self)
-        switcher = Switcher(self.live, self, self, self._reader, list)
+        switcher = SourceSwitcher(self.live, self, self, self._reader, list)
         self.controller = FailoverController(self.live, self, self, self._reader, switcher, list, dict, self)
         self._threads = self.controller.thread, Healer(self.controller.topology, self).thread
         for thread in self._threads:

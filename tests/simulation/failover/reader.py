@@ -8,15 +8,12 @@ from types import SimpleNamespace
 
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerError
-from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.source.reader import HEARTBEAT
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.metadata import Metadata, StoredSource
-from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import CommandRejected
 
 from .network import Session
 
@@ -32,15 +29,6 @@ def stored_source(server, state):
 
 def lacks_log(world, server):
     return bool(world.raft.transactions.keys() - server.binlog)
-
-
-class Switcher(SourceSwitcher):
-    def _check_source(self, changes, **_):
-        node, endpoint = self._cluster, Address.parse(changes["endpoints"][0])
-        session = Session(node.world.network, node.name, node.world.network.servers[endpoint])
-        if session.ask(lambda: lacks_log(node.world, session.server)):
-            raise CommandRejected(f"{endpoint} lacks transactions that the log holds")
-        return SimpleNamespace(endpoint=endpoint, missing="")
 
 
 class Reader:

@@ -21,7 +21,7 @@ from kingbus_node.failover.steps import Stage
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.errors import CommandRejected
 
-from .reader import Switcher
+from .reader import Reader
 from .scripting import BOTH, fail_statements, simulated
 from .server import Client
 
@@ -155,7 +155,7 @@ def test_candidate_has_semi_sync_and_no_applier_before_it_is_named(world):
 
 @simulated()
 def test_candidate_replicates_again_at_once_if_the_switch_is_refused(world):
-    with patch.object(Switcher, "_check_source", side_effect=CommandRejected("no")), pytest.raises(CommandRejected):
+    with patch.object(Reader, "switch_source", return_value="no"), pytest.raises(CommandRejected):
         world.controller.promote(None, accept_loss=False)
     assert not world.db2.has_semi_sync
     assert world.db2.channel.is_applying
