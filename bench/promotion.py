@@ -4,8 +4,9 @@ switchovers: A real source and replica and three nodes run under continuous writ
 turn. Then the same clients alternate between a source that waits for the cluster and one that waits for a MySQL
 semi-sync replica.
 
-pauses: In an imitated cloud region, which needs root, the source is killed, and an application tries to commit through
-HAProxy every 20 ms. Each run checks that no acknowledged commit is lost. Group Replication gets the same treatment.
+pauses: In an imitated cloud region, which needs root, the source is killed or its site is lost, and an application
+tries to commit through HAProxy every 20 ms. Each run checks that no acknowledged commit is lost. Group Replication gets
+the same treatment.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import struct
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -17,7 +17,8 @@ from unittest import mock
 
 from bench.live.errors import BenchmarkError
 
-_ROUND_TRIP_NS: Final = 1_000_000
+ROUND_TRIP: Final = 0.001
+"""Seconds that a TCP round trip takes, unless `Network.set_round_trip` has changed that."""
 _SYNC_NS: Final = 1_000_000
 
 _DEVICE: Final = "region"
@@ -35,11 +36,37 @@ rule del pref 0
 """
 
 
+class Network:
+    """The process that delays the packets of the TUN `device`. Call `close` once."""
+
+    def __init__(self, device: int, directory: Path) -> None:
+        self._device = device
+        self._program = _compile("region_network", directory)
+        self._start_relay(ROUND_TRIP)
+
+    def set_round_trip(self, seconds: float) -> None:
+        """Change the delay. The packets in flight are lost, and TCP sends them again."""
+        if seconds != self._round_trip:
+            self.close()
+            self._start_relay(seconds)
+
+    def close(self) -> None:
+        self._relay.kill()
+        self._relay.wait()
+
+    def _start_relay(self, round_trip: float) -> None:
+        self._round_trip = round_trip
+        command = [str(self._program), str(round(round_trip / 2 * 1e9))]
+        self._relay = subprocess.Popen(command, stdin=self._device, start_new_session=True)
+        os.setpriority(os.PRIO_PROCESS, self._relay.pid, -20)  # a real network does not wait for a free core
+
+
 @dataclass(frozen=True, slots=True)
 class Region:
     """A running region, in which the disk of one process can be made slow."""
 
     directory: Path
+    network: Network
 
     @contextmanager
     def slow_disk(self, pid: int, seconds: float | None) -> Iterator[None]:
@@ -58,12 +85,12 @@ def enter_region() -> Iterator[Region]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kingbus-region-")))
         stack.enter_context(_network_namespace())
-        _delay_packets(directory, stack)
+        network = _delay_packets(directory, stack)
         disk = _compile(
             "region_disk", directory, "-shared", "-fPIC", f"-DSYNC_NS={_SYNC_NS}", f'-DFAULTS="{directory}"'
         )
         stack.enter_context(mock.patch.dict(os.environ, LD_PRELOAD=str(disk)))
-        yield Region(directory)
+        yield Region(directory, network)
 
 
 @contextmanager
@@ -80,7 +107,7 @@ def _network_namespace() -> Iterator[None]:
                 raise OSError(ctypes.get_errno(), "cannot leave the region's network namespace")
 
 
-def _delay_packets(directory: Path, stack: ExitStack) -> None:
+def _delay_packets(directory: Path, stack: ExitStack) -> Network:
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     stack.callback(os.close, device)
     fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH", _DEVICE.encode(), _TUN_WITHOUT_PACKET_INFO))
@@ -88,10 +115,7 @@ def _delay_packets(directory: Path, stack: ExitStack) -> None:
         for name, value in (("route_localnet", "1"), ("accept_local", "1"), ("rp_filter", "0")):
             Path("/proc/sys/net/ipv4/conf", interface, name).write_text(value)
     subprocess.run(["ip", "-batch", "-"], input=_ROUTING, text=True, check=True)
-    program = _compile("region_network", directory, f"-DDELAY_NS={_ROUND_TRIP_NS // 2}")
-    relay = stack.enter_context(subprocess.Popen([program], stdin=device, start_new_session=True))
-    stack.callback(relay.kill)
-    os.setpriority(os.PRIO_PROCESS, relay.pid, -20)  # a real network does not wait for a free core
+    return stack.enter_context(closing(Network(device, directory)))
 
 
 def _compile(name: str, directory: Path, *options: str) -> Path:

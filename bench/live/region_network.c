@@ -1,4 +1,5 @@
-/* Writes each packet of the TUN device on standard input back to it, DELAY_NS later. See region.py.
+/* Writes each packet of the TUN device on standard input back to it. The argument is the delay in nanoseconds.
+ * See region.py.
  * The router of tests/support/sites is written in Python, and would take the CPU from the processes that are measured. */
 #define _GNU_SOURCE
 #include <poll.h>
@@ -25,13 +26,13 @@ static long long nanoseconds(void) {
     return now.tv_sec * 1000000000LL + now.tv_nsec;
 }
 
-static void receive(void) {
+static void receive(long long delay) {
     static char buffer[1 << 16];
     ssize_t size;
     while ((size = read(STDIN_FILENO, buffer, sizeof buffer)) > 0) {
         struct packet *packet = malloc(sizeof *packet + size);
         if (packet == NULL) abort();
-        packet->due = nanoseconds() + DELAY_NS;
+        packet->due = nanoseconds() + delay;
         packet->size = size;
         memcpy(packet->data, buffer, size);
         STAILQ_INSERT_TAIL(&in_flight, packet, link);
@@ -51,12 +52,14 @@ static long deliver(void) {
     return 0;
 }
 
-int main(void) {
+int main(int count, char **arguments) {
+    if (count != 2) return 2;
+    long long delay = atoll(arguments[1]);
     struct pollfd device = {.fd = STDIN_FILENO, .events = POLLIN};
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     prctl(PR_SET_TIMERSLACK, 1); /* the default would add 0.05 ms to each packet */
     for (;;) {
         struct timespec wait = {.tv_nsec = deliver()};
-        if (ppoll(&device, 1, wait.tv_nsec ? &wait : NULL, NULL) > 0) receive();
+        if (ppoll(&device, 1, wait.tv_nsec ? &wait : NULL, NULL) > 0) receive(delay);
     }
 }

@@ -55,7 +55,10 @@ class KingbusSite(Site):
 
     def __init__(self, binaries: ServerBinaries, directory: Path, stack: ExitStack) -> None:
         self._directory = directory
+        self._stack = stack
         self._files = directory / "cluster"
+        self._nodes: dict[str, subprocess.Popen[bytes]] = {}  # the running ones, by host
+        self._doomed = ""  # the host of the leader that is lost with the source
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment |= {"HOME": str(directory), "PATH": f"{binaries.dump.parent}:{os.environ['PATH']}"}
         (directory / ".my.cnf").write_text("[client]\nuser = root\n")
@@ -65,7 +68,7 @@ class KingbusSite(Site):
         self._prepare()
         self._run("setup", *_HOSTS)
         self._prepared_failover = self._read_configuration(_HOSTS[0])["source"]["failover"]
-        self._start_nodes(stack)
+        self._start_nodes()
         self._run("replicas", "add", _address(candidate), "--from", _address(source), "--method", "dump")
         self._start_haproxy(stack)
 
@@ -100,7 +103,17 @@ class KingbusSite(Site):
 
     def bring_back(self, failed: Server) -> None:
         failed.start()  # a new cluster rewinds it, and so it becomes the candidate of the next run
+        for host in set(_HOSTS) - self._nodes.keys():
+            self._start_node(host)
+            wait_until(self._is_healthy, _TIMEOUT, "the lost site to be back", found=self._log_of(host).read_text)
         self.wait_ready()
+
+    def leader_groups(self) -> list[int]:
+        self._doomed = self._request("/v1/status")["leader"]
+        return [self._nodes[self._doomed].pid]
+
+    def kill_leader(self) -> None:
+        _kill_with_workers(self._nodes.pop(self._doomed))
 
     def estimate(self) -> float | None:
         return self._request("/v1/status")["protected"].get("failover_seconds")
@@ -123,19 +136,26 @@ class KingbusSite(Site):
         if done.returncode:
             self._run(*command)
 
-    def _start_nodes(self, stack: ExitStack) -> None:
+    def _is_healthy(self) -> bool:
+        return self._run("status", "--check", check=False).returncode == 0
+
+    def _start_node(self, host: str) -> None:
+        home = self._files / host
+        with self._log_of(host).open("ab") as log:
+            node = subprocess.Popen(
+                [_KINGBUS, "node", "--config", home / "kingbus.yaml"],
+                env={**self._environment, "KINGBUS_NODE__DATA_DIR": str(home / "data")},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        self._stack.callback(_kill_with_workers, node)
+        self._nodes[host] = node
+
+    def _start_nodes(self) -> None:
         for host in _HOSTS:
-            home = self._files / host
-            with self._log_of(host).open("ab") as log:
-                node = subprocess.Popen(
-                    [_KINGBUS, "node", "--config", home / "kingbus.yaml"],
-                    env={**self._environment, "KINGBUS_NODE__DATA_DIR": str(home / "data")},
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                )
-            stack.callback(_kill_with_workers, node)
+            self._start_node(host)
         for log_file in map(self._log_of, _HOSTS):
             _await_listening(log_file)
         self._run("init", "--voters", str(len(_HOSTS)))
@@ -167,8 +187,9 @@ class KingbusSite(Site):
             raise BenchmarkError(f"`kingbus {' '.join(arguments)}` exited with code {done.returncode}:\n{done.stdout}")
         return done
 
-    def _request(self, path: str, *, host: str = _HOSTS[0], method: str = "GET") -> dict:
+    def _request(self, path: str, *, host: str = "", method: str = "GET") -> dict:
         """Call the admin API. Unlike a command, that takes no processor time from the measurement."""
+        host = host or next(iter(self._nodes))
         headers = {
             "Authorization": f"Bearer {(self._files / 'token').read_text().strip()}",
             "Content-Type": "application/json",
@@ -190,6 +211,8 @@ def _await_listening(log: Path) -> None:
 
 
 def _kill_with_workers(node: subprocess.Popen[bytes]) -> None:
+    if node.returncode is not None:  # its id may be another process's by now
+        return
     with suppress(ProcessLookupError):
         os.killpg(node.pid, signal.SIGKILL)
     node.wait()

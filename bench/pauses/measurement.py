@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -11,10 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.live.region import enter_region
-from bench.pauses.clients import Writers, await_commit, count_entries, delete_entries
+from bench.live.region import ROUND_TRIP, Region, enter_region
+from bench.pauses.clients import Commit, Writers, await_commit, count_entries, delete_entries
 from bench.pauses.cores import running_on
-from bench.pauses.rows import Load, Row
+from bench.pauses.darkness import LostSite
+from bench.pauses.rows import Fault, Load, Row
 from bench.pauses.site import Site
 
 from kingbus_node.demo.servers.instance import Server
@@ -56,6 +58,7 @@ class Experiment:
         self._start_site = start_site
         self._load_seconds = load_seconds
         self._cleanup = ExitStack()
+        self._region: Region | None = None
         self._site: Site | None = None
         self._short_waits = 0
         self._steady_rate: int | None = None
@@ -74,6 +77,9 @@ class Experiment:
         ports = site.application_ports()
         seconds = _IDLE_SECONDS if row.load is Load.IDLE else self._load_seconds
         with ExitStack() as stack:
+            assert self._region is not None
+            self._region.network.set_round_trip(row.round_trip)
+            stack.callback(self._region.network.set_round_trip, ROUND_TRIP)  # setting up is quicker at the short one
             if self._own_core is not None:
                 replicas = [server for server in site.servers if server is not source]
                 stack.enter_context(running_on(self._own_core, replicas))
@@ -87,11 +93,8 @@ class Experiment:
             if writers is not None:
                 writers.check()
 
-            failed_at = time.time()
-            os.kill(source.pid, row.fault)
-            commit = await_commit(ports)
+            failed_at, commit = _fail(site, source, row.fault, ports)
 
-            source.kill()
             new_source = site.source()
             if writers is not None:
                 writers.verify(new_source)
@@ -107,7 +110,7 @@ class Experiment:
         """Return the site of the previous run with all its servers running again, or a new one."""
         if self._site is None or (row.has_short_wait and self._short_waits == _SHORT_WAITS_IN_A_ROW):
             self._cleanup.close()
-            self._cleanup.enter_context(enter_region())
+            self._region = self._cleanup.enter_context(enter_region())
             directory = self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="kingbus-bench-"))
             self._site = self._start_site(Path(directory), self._cleanup)
             self._short_waits = 0
@@ -130,6 +133,23 @@ class Experiment:
                 writers.check()
             self._steady_rate = max(1, min(_STEADY_RATE, round(maximum * _STEADY_SHARE)))
         return self._steady_rate
+
+
+def _fail(site: Site, source: Server, fault: Fault, ports: Sequence[int]) -> tuple[float, Commit]:
+    """Make the source fail, and return the Unix time of that and the next commit. Afterwards the source is dead."""
+    if fault is Fault.SITE_LOST:
+        lost = LostSite([source.pid, *site.leader_groups()])
+        failed_at = time.time()
+        with lost.dark():
+            commit = await_commit(ports)
+            site.kill_leader()
+            source.kill()
+    else:
+        failed_at = time.time()
+        os.kill(source.pid, signal.SIGKILL if fault is Fault.KILLED else signal.SIGSTOP)
+        commit = await_commit(ports)
+        source.kill()
+    return failed_at, commit
 
 
 def _start_afresh(site: Site) -> None:

@@ -35,6 +35,13 @@ class Site(ABC):
     def bring_back(self, failed: Server) -> None:
         """Start a server that was killed, and wait until it replicates."""
 
+    def leader_groups(self) -> list[int]:
+        """Return the process groups that are lost with the source's site, besides the source's."""
+        return []
+
+    def kill_leader(self) -> None:  # noqa: B027
+        """Kill the processes that `leader_groups` last named. `bring_back` starts them again."""
+
     def estimate(self) -> float | None:
         """Return how many seconds the set-up expects a failover to take now, if it says so."""
         return None

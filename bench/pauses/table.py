@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from signal import Signals
 from typing import Final
 
 from bench.live.sysbench import Sysbench
@@ -16,7 +15,7 @@ from bench.pauses.cluster import KingbusSite
 from bench.pauses.cores import reserve_core
 from bench.pauses.group import GroupSite
 from bench.pauses.measurement import Experiment, Run
-from bench.pauses.rows import LEGEND, ROWS, GroupSettings, KingbusSettings, Row
+from bench.pauses.rows import LEGEND, ROWS, Fault, GroupSettings, KingbusSettings, Row
 from bench.pauses.site import Site
 from support.tools import haproxy
 
@@ -55,7 +54,7 @@ def print_pauses(args: argparse.Namespace) -> None:
         binaries = ensure(release)
         own = [row for row in rows if isinstance(row.settings, KingbusSettings)]
         if binaries.flavor is Flavor.MARIADB:  # a silent MariaDB is replaced after stalled_after instead
-            own = [row for row in own if row.fault is not Signals.SIGSTOP]
+            own = [row for row in own if row.fault is not Fault.FROZEN]
         if own:
             _measure(KingbusSite, binaries, own, args, own_core)
     if group_rows := [row for row in rows if isinstance(row.settings, GroupSettings)]:
@@ -98,7 +97,7 @@ def format_row(release: str, name: str, runs: Sequence[Run]) -> str:
 
 def _print_profile(row: Row, run: Run) -> None:
     """Print each event with the seconds since the failure, and those until the next event."""
-    events = [(0.0, f"{row.name}: {row.fault.name} with a backlog of {run.backlog}"), *run.profile]
+    events = [(0.0, f"{row.name}: {row.fault.value} with a backlog of {run.backlog}"), *run.profile]
     ends = [*(moment for moment, _ in run.profile), run.pause]
     for (moment, text), end in zip(events, ends, strict=True):
         print(f"  {moment:7.3f} {end - moment:+7.3f}  {text[:_PROFILE_WIDTH]}", flush=True)
