@@ -179,4 +179,6 @@ def _add_query_note(report: Report, users: Sequence[Document]) -> Report:
 def _format_value(value: object) -> str:
     if isinstance(value, list):
         return text(", ".join(value) or None)
+    if isinstance(value, dict):
+        return text("; ".join(f"{name}: {_format_value(item)}" for name, item in value.items()) or None)
     return text(value)

@@ -40,6 +40,9 @@ _OWN: Final = (
     *("serve.listen", "serve.advertise", "admin.listen", "admin.advertise", "admin.tls"),
 )
 
+_MAPS: Final = ("source.failover.priorities", "placement.zones", "placement.hosts")
+"""The settings whose value is a map. Its keys are the user's names, which may have dots."""
+
 Settings = dict[str, object]
 """The values of a configuration as they are written, by dotted key."""
 
@@ -48,7 +51,8 @@ def flatten(document: Mapping[str, object], prefix: str = "") -> Settings:
     """Return a configuration's values by dotted key, such as ``source.tls.mode``."""
     settings: Settings = {}
     for key, value in document.items():
-        settings |= flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
+        dotted = f"{prefix}{key}"
+        settings |= flatten(value, f"{dotted}.") if isinstance(value, dict) and dotted not in _MAPS else {dotted: value}
     return settings
 
 
