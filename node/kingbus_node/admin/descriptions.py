@@ -106,6 +106,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "reasons": "Why the server cannot be promoted now.",
         "door": "The access mode: `closed` (fenced), `readable` (read-only) or `open` (read-write); null if the server "
         "is unreachable.",
+        "priority": "Its entry in `source.failover.priorities`.",
+        "manual_only": "It is listed in `source.failover.manual_only`, so it is promoted only by name.",
+        "is_next": "It would be promoted now by a failover, or by a request that names no server.",
     },
     "ConfigStatus": {
         "servers": "The servers in `source.endpoints` and under `source.failover`, as in effect.",
@@ -355,6 +358,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "takes_reads": "Whether the address for reads leads to it.",
         "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
         "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",
+        "manual_only": "Whether it is listed in `source.failover.manual_only`, so that it is promoted only by name.",
         "unfinished": "Whether a command is changing its data, or was interrupted.",
         "may_be_empty": "Whether it is no replica and has none of the cluster's transactions, or refuses the login as "
         "a new server would.",
@@ -486,6 +490,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "unreadable": "Why this node cannot read binlogs from the archive; empty if it can.",
         "users_error": "Why this node rejected its changed users file; empty if it did not.",
         "supports_filters": "This node accepts `tables` and `uncompress_events` in its users file.",
+        "supports_priorities": "This node accepts `placement`, `source.failover.priorities` and `manual_only`.",
         "supports_keep_table_ids": "This node accepts `keep_table_ids` in its users file.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
         "servers": "The managed servers; empty if `source.failover` is not configured.",

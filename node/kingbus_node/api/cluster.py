@@ -131,6 +131,7 @@ class Status:
     users_error: Text = ""
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
+    supports_priorities: bool = False
     query_connections: QueryConnections | None = None
     failover: str = "off"
     servers: Sequence[ServerHealth] = ()

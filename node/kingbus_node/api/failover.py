@@ -38,6 +38,9 @@ class Candidate:
     able: bool
     reasons: Sequence[Text]
     door: str | None = None
+    priority: int = 0
+    manual_only: bool = False
+    is_next: bool = False
 
 
 ServerState = Literal["up", "detached", "down", "refused", "unknown"]
@@ -67,6 +70,7 @@ class ServerHealth:
     few_workers: bool = False
     tuning_obstacle: Text = ""
     awaited_lock: str = ""
+    manual_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,6 +105,8 @@ class ProblemCode(StrEnum):
     """The leader has not polled the managed servers yet."""
     SOURCE_UNPROTECTED = auto()
     """A failover could lose commits now, or no candidate can be promoted."""
+    NO_AUTOMATIC_FAILOVER = auto()
+    """Failover is automatic, but only manual-only candidates can be promoted."""
     SERVER_NOT_POLLED = auto()
     """A managed server has not been polled yet."""
     SERVER_DOWN = auto()
