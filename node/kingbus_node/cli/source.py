@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.failover import LastPromotion, Primary, PromotionResult
+from kingbus_node.api.failover import Candidate, LastPromotion, Primary, PromotionResult
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
@@ -297,22 +297,37 @@ _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 
 def _primary_report(primary: Primary) -> Report:
     access = "state unknown" if primary.open is None else "writable" if primary.open else "not writable"
-    rows = [
-        [one.server, text(one.able), _ACCESS.get(mode := text(one.door), mode), text(Message.join("; ", one.reasons))]
-        for one in primary.candidates
-    ]
+    has_priorities = any(one.priority for one in primary.candidates)
+    rows = [_candidate_row(one, has_priorities=has_priorities) for one in primary.candidates]
+    chosen = [one.server for one in primary.candidates if one.is_next and len(primary.candidates) > 1]
     report = Report().pairs(
         {
             "Source": f"{text(primary.server)}, {access}",
             "Protected": _PROTECTED.get(primary.protected.state, primary.protected.state),
             **numbered("Reason", primary.protected.reasons),
             **failover_time_rows(primary.protected),
+            **({"Next source": text(chosen[0])} if chosen else {}),
             **({"Promotion": primary.promotion} if primary.promotion else {}),
             **_last_promotion_rows(primary.last_promotion),
             **numbered("Warning", primary.warnings),
         }
     )
-    return report.table(("candidate", "promotable", "access", "reason"), rows)
+    return report.table(
+        ("candidate", "promotable", *(["priority"] if has_priorities else []), "access", "reason"), rows
+    )
+
+
+def _candidate_row(candidate: Candidate, *, has_priorities: bool) -> list[str]:
+    promotable = text(candidate.able) + (", manual only" if candidate.manual_only else "")
+    priority = [str(candidate.priority)] if has_priorities else []
+    mode = text(candidate.door)
+    return [
+        candidate.server,
+        promotable,
+        *priority,
+        _ACCESS.get(mode, mode),
+        text(Message.join("; ", candidate.reasons)),
+    ]
 
 
 def _last_promotion_rows(last: LastPromotion | None) -> dict[str, str]:

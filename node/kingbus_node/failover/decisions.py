@@ -7,6 +7,7 @@ from enum import Enum, auto
 
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.failover.choice import ONLY_MANUAL, choose, only_by_name, promote_command
 from kingbus_node.failover.observation import Observation, is_foreign
 from kingbus_node.failover.protection import Reason, why_starts_unfenced
 from kingbus_node.failover.state import is_primary
@@ -44,7 +45,7 @@ def decide_source(seen: Observation) -> SourceDecision:
         return SourceDecision(problem=Message(f"{text}. If it is still the source, run ", suggest("source start")))
     withdraw = SourceAction.WITHDRAW_ROUTE if is_primary(seen.config, metadata, str(source)) else None
     if text := seen.why_not_source():
-        promote = suggest("source promote")
+        promote = promote_command(seen)
         if is_foreign(seen.state, status) or not seen.poll(source).lost_gtids:  # the reader may yet accept the latter
             return SourceDecision(withdraw, problem=Message(f"{text}. If the source is lost, run ", promote))
         action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
@@ -72,7 +73,7 @@ def decide_source(seen: Observation) -> SourceDecision:
 def describe_doubted_source(seen: Observation) -> Message:
     """Return the problem of a source that may have lost rows, with its remedy."""
     problem = f"{seen.why_source_doubted()}. It stays fenced"
-    promote = Message("run ", suggest("source promote"), " to replace it without loss")
+    promote = Message("run ", promote_command(seen), " to replace it without loss")
     if seen.promotable():
         return Message(f"{problem}: ", promote)
     keep = suggest("source promote", seen.source, "--accept-loss")
@@ -81,7 +82,8 @@ def describe_doubted_source(seen: Observation) -> Message:
         last_resort = Message("If none can be repaired, keep the source with ", keep)
         return Message(f"{problem}: ", promote, ", once a candidate is ready. ", last_resort)
     problem += ", and no candidate is known to have all rows"
-    if (candidate := seen.best_of(_only_doubted(seen))) is None:
+    doubted = _only_doubted(seen)
+    if (candidate := choose(seen, doubted) or only_by_name(seen, doubted)) is None:
         return Message(f"{problem}. To keep the source with the rows that it has, run ", keep)
     verify = suggest("replicas verify", candidate)
     replace = suggest("source promote", candidate, "--accept-loss")
@@ -147,12 +149,17 @@ def requested_target(seen: Observation, target: Address | None, *, accept_loss: 
             advice = "To promote it anyway, use --accept-loss" if target in doubted else ""
             raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)), advice=advice)
         return target
-    choices = seen.promotable() or [endpoint for endpoint, reasons in obstacles.items() if not reasons] or accepted
-    if not choices:
-        first_reasons = [Message(f"{endpoint} ", reasons[0]) for endpoint, reasons in obstacles.items()]
-        cause = Message.join("; ", first_reasons) or "there are no candidates"
-        raise CommandRejected("no candidate can be promoted", cause=cause, advice=accept_doubt_advice(seen))
-    return min(choices, key=seen.preference)
+    unobstructed = [endpoint for endpoint, reasons in obstacles.items() if not reasons]
+    # A manual-only candidate with all rows keeps one that may lack rows from being the last resort.
+    choices = unobstructed or accepted
+    if (chosen := choose(seen, seen.promotable()) or choose(seen, choices)) is not None:
+        return chosen
+    if (manual := only_by_name(seen, choices)) is not None:
+        promote = suggest("source promote", manual, *(["--accept-loss"] if accept_loss else []))
+        raise CommandRejected(ONLY_MANUAL, cause=", ".join(map(str, choices)), advice=Message("Name one: ", promote))
+    first_reasons = [Message(f"{endpoint} ", reasons[0]) for endpoint, reasons in obstacles.items()]
+    cause = Message.join("; ", first_reasons) or "there are no candidates"
+    raise CommandRejected("no candidate can be promoted", cause=cause, advice=accept_doubt_advice(seen))
 
 
 def _only_doubted(seen: Observation) -> list[Address]:
@@ -176,5 +183,6 @@ def accept_doubt_advice(seen: Observation) -> Text:
     has_failed = seen.poll(seen.source).is_overdue or seen.is_stalled or seen.why_not_source()
     if not has_failed or seen.promotable() or not _only_doubted(seen):
         return ""
-    promote = suggest("source promote --accept-loss")
+    manual = only_by_name(seen, _only_doubted(seen))
+    promote = suggest("source promote", *([manual] if manual else []), "--accept-loss")
     return Message("If the source is lost, ", promote, " promotes a candidate that may lack rows")

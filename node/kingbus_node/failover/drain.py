@@ -23,6 +23,7 @@ from kingbus_node.dbserver.managed.temporary_tables import (
     pause_applier,
     resume_applier,
 )
+from kingbus_node.failover.choice import choose
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import why_not_clean
@@ -56,7 +57,7 @@ def drain_target(seen: Observation) -> Address | None:
     if seen.metadata.settings.stopped or seen.poll(seen.source).lost_gtids or seen.possible_loss():
         return None  # an administrator must decide
     ready = [endpoint for endpoint in seen.promotable() if not seen.poll(endpoint).is_behind]
-    return seen.best_of(ready)
+    return choose(seen, ready)
 
 
 @dataclass(slots=True)

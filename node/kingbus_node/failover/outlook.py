@@ -16,9 +16,11 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.config.preferences import unmanaged_preferences
 from kingbus_node.dbserver.cascades import describe_cascade_risk
 from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
+from kingbus_node.failover.choice import ONLY_MANUAL, next_source, only_by_name, promote_command
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.estimate import failover_seconds
 from kingbus_node.failover.faults import (
@@ -53,6 +55,7 @@ from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 BEHIND: Final = "in a failover to it, writes wait until it has caught up"
+NO_AUTOMATIC_FAILOVER: Final = "there would be no automatic failover"
 
 _WILL_FAIL_OVER: Final = "Kingbus will fail over automatically"
 _CONDITIONS: Final = {
@@ -147,6 +150,9 @@ def warnings(seen: Observation) -> Iterator[Text]:
             yield describe_awaited_xa(endpoint, seen.source)
     if text := _describe_suspended_crash_wait(seen):
         yield text
+    if seen.config.source.failover.mode == "automatic" and only_by_name(seen, seen.promotable()):
+        yield Message(f"{NO_AUTOMATIC_FAILOVER}: {ONLY_MANUAL}. If the source fails, run ", promote_command(seen))
+    yield from unmanaged_preferences(seen.config.source, seen.source)
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
@@ -199,6 +205,7 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             takes_reads=str(at) in readers,
             read_obstacle="" if str(at) in readers else _read_obstacle(seen, at),
             reads_only=seen.is_reads_only(at),
+            manual_only=seen.is_manual_only(at),
             unfinished=at != seen.source and _is_unfinished(poll),
             may_be_empty=at != seen.source and not _is_unfinished(poll) and _may_be_empty(seen, at, poll),
         )
@@ -279,6 +286,7 @@ def _needs_no_command(rejoin: AutomaticRejoin) -> bool:
 def reported_candidates(seen: Observation) -> Iterator[Candidate]:
     """Yield the candidates, without advice to run a rewind that is due, is running or was refused."""
     promotion = seen.metadata.promotion
+    chosen = next_source(seen) if promotion is None else None
     for candidate in seen.candidates():
         endpoint = Address.parse(candidate.server)
         is_switching = promotion is not None and promotion.to == candidate.server in seen.metadata.next_sources
@@ -288,7 +296,7 @@ def reported_candidates(seen: Observation) -> Iterator[Candidate]:
         elif rejoin is not None and _needs_no_command(rejoin):
             yield replace(candidate, reasons=[summarize_rejoin(rejoin)])
         else:
-            yield candidate
+            yield replace(candidate, is_next=endpoint == chosen)
 
 
 def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: Text) -> ServerHealth:
@@ -382,7 +390,7 @@ def _why_blocked(seen: Observation, *, is_failing: bool) -> Text:
 
 def _describe_obstacle(seen: Observation) -> tuple[str, Text]:
     """Return why there will be no automatic failover, and what to do instead. Either may be empty."""
-    promote = suggest("source promote")
+    promote = promote_command(seen)
     first = rewind_first(server_health(seen))
     match failover_obstacle(seen):
         case None:
@@ -392,12 +400,20 @@ def _describe_obstacle(seen: Observation) -> tuple[str, Text]:
         case Obstacle.SINGLE_NODE:
             return "a single node cannot tell a failed source from a failed network", Message("Run ", first, promote)
         case Obstacle.UNPROTECTED:
-            advice = Message("To fail over anyway, run ", first, suggest("source promote --accept-loss"))
+            advice = Message("To fail over anyway, run ", first, promote_command(seen, "--accept-loss"))
             return "the source was not protected", advice
         case Obstacle.NO_CANDIDATE:
             return "no candidate can be promoted", ""
+        case Obstacle.MANUAL_ONLY:
+            return ONLY_MANUAL, Message("Run ", promote)
         case Obstacle.FUTILE:
             return "the last failovers did not help", Message("Remove the cause, or run ", first, promote)
+
+
+def manual_only_choice(servers: Sequence[ServerHealth]) -> str | None:
+    """Return a candidate that can be promoted, if all that can are manual-only."""
+    ready = [one for one in servers if one.role != "source" and one.state == "up" and not one.obstacle]
+    return ready[0].server if ready and all(one.manual_only for one in ready) else None
 
 
 def rewind_first(servers: Sequence[ServerHealth]) -> Text:

@@ -134,7 +134,7 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
     if upstream is not None and not upstream.is_damaged and not _is_unfinished(status):
         return RejoinDecision(RejoinState.WAITING)  # without a reason, status shows the replica's own error
     if seen.poll(seen.source).failed:
-        if seen.promotable() or seen.awaits_repointing():  # the promotion comes first
+        if seen.promotable_unnamed() or seen.awaits_repointing():  # the promotion comes first
             return RejoinDecision(RejoinState.WAITING, "the source is down")
         if status.marks:
             advice: Text = "If the source is lost, see docs/reference/rejoin.md#the-comparison-after-a-rewind"

@@ -24,6 +24,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import ServerDrained
 from kingbus_node.failover import drain
 from kingbus_node.failover.applied_lag import AppliedLag
+from kingbus_node.failover.backlog import Backlog
 from kingbus_node.failover.decisions import SourceDecision, decide_source
 from kingbus_node.failover.drain import Drainer, drain_target
 from kingbus_node.failover.monitor import LastPoll
@@ -44,9 +45,10 @@ def leader_with(polls):
     return leader, Drainer(leader, None, lambda _, promotion: requested.append(promotion.to)), requested
 
 
-def test_target_is_the_candidate_that_has_applied_most():
+def test_target_is_the_candidate_that_catches_up_first():
+    lagging = LastPoll(replica_status(9), lag=AppliedLag(2, 3), backlog=Backlog(1))
     third = replica_status(identity=ServerIdentity(3, UUID3))
-    assert drain_target(observation({DB1: DRAINED, DB2: replica_status(9), DB3: third})) == DB3
+    assert drain_target(observation({DB1: DRAINED, DB2: lagging, DB3: third})) == DB3
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,8 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.backlog import Backlog, BacklogMeter
-from kingbus_node.failover.estimate import PROMOTION_SECONDS, catch_up_seconds, failover_seconds
+from kingbus_node.failover.choice import catch_up_seconds
+from kingbus_node.failover.estimate import PROMOTION_SECONDS, failover_seconds
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, protection
 

@@ -104,10 +104,11 @@ def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> Text
 def _switch_over(client: AdminClient, primary: Primary, result: DirectDrainResult) -> DirectDrainResult:
     """Ask a leader that knows no drains for a switchover, and add the outcome to `result`."""
     # If no candidate can be promoted, the source is only fenced.
-    if (target := next((one.server for one in primary.candidates if one.able), None)) is None:
+    ready = [one for one in primary.candidates if one.able and not one.manual_only]
+    if not ready:
         return result
     try:
-        promoted = client.promote(target)
+        promoted = client.promote(next((one for one in ready if one.is_next), ready[0]).server)
     except AdminError as error:
         return replace(result, warnings=[*result.warnings, Message("the switchover failed: ", error)])
     return replace(result, source=promoted.to, closed_seconds=promoted.closed_seconds)

@@ -18,6 +18,7 @@ from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config.loader import ConfigError, effective_settings, load
+from kingbus_node.config.preferences import unmanaged_preferences
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.dbserver.client.connection import read_password, read_user
@@ -121,6 +122,7 @@ def check_files(config: Config) -> Findings:
     findings = Findings(effective_settings(config))
     _check_users(config.serve.users_file, reserved_users(config.source), findings)
     _check_source(config.source, findings)
+    findings.warnings += unmanaged_preferences(config.source)
     _check_tls(config, findings)
     _check_archive(config.archive, findings)
     if config.admin.token_file is not None:
