@@ -20,8 +20,15 @@ from kingbus_node.api.source import WaitsFor
 from kingbus_node.api.typed_messages import decode_messages
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
+from kingbus_node.failover.choice import ONLY_MANUAL
 from kingbus_node.failover.monitor import MAX_LAG
-from kingbus_node.failover.outlook import BEHIND, rewind_first, summarize_rejoin
+from kingbus_node.failover.outlook import (
+    BEHIND,
+    NO_AUTOMATIC_FAILOVER,
+    manual_only_choice,
+    rewind_first,
+    summarize_rejoin,
+)
 from kingbus_node.failover.protection import Reason, describe_refill
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.raft.errors import NO_SPACE
@@ -279,6 +286,8 @@ def _progress_problems(status: Status) -> Iterator[StatusProblem]:
 
 def _how_to_promote(status: Status) -> Message:
     """Return the command that promotes a candidate, after the one that rewinds it if that is needed."""
+    if (candidate := manual_only_choice(status.servers)) is not None:
+        return Message(suggest("source promote", candidate))
     return Message(rewind_first(status.servers), suggest("source promote"))
 
 
@@ -389,6 +398,9 @@ def _protection_problems(status: Status) -> Iterator[StatusProblem]:
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             summary = "the source is not protected by lossless failover"
             yield StatusProblem(ProblemCode.SOURCE_UNPROTECTED, summary, Message.join("; ", reasons))
+    elif status.failover == "automatic" and manual_only_choice(status.servers) is not None:
+        advice = Message("If the source fails, run ", _how_to_promote(status))
+        yield StatusProblem(ProblemCode.NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER, ONLY_MANUAL, advice)
 
 
 def _server_problems(servers: Iterable[ServerHealth], *, is_protected: bool) -> Iterator[StatusProblem]:

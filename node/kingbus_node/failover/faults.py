@@ -12,6 +12,7 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Config
+from kingbus_node.failover.choice import ONLY_MANUAL, choose, promote_command
 from kingbus_node.failover.decisions import accept_doubt_advice
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found
@@ -193,6 +194,7 @@ class Obstacle(Enum):
     SINGLE_NODE = auto()
     UNPROTECTED = auto()
     NO_CANDIDATE = auto()
+    MANUAL_ONLY = auto()
     FUTILE = auto()
 
 
@@ -207,8 +209,8 @@ def failover_obstacle(seen: Observation) -> Obstacle | None:
     if not seen.is_protected or seen.state.flavor is None:
         return Obstacle.UNPROTECTED
     is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
-    if seen.polls and is_known and not seen.promotable() and not seen.awaits_repointing():
-        return Obstacle.NO_CANDIDATE
+    if seen.polls and is_known and not seen.promotable_unnamed() and not seen.awaits_repointing():
+        return Obstacle.MANUAL_ONLY if seen.promotable() else Obstacle.NO_CANDIDATE
     fault = source_fault(seen)
     is_futile = fault is not None and fault.kind.may_recur and seen.metadata.probation.failovers >= MAX_FUTILE_FAILOVERS
     return Obstacle.FUTILE if is_futile else None
@@ -222,7 +224,7 @@ def automatic_target(seen: Observation) -> Address | None:
         return None
     unconfirmed = f"{fault.text}, but no other node confirms that: not failing over"
     if (obstacle := failover_obstacle(seen)) is not None:
-        anyway = Message("to fail over anyway, run ", suggest("source promote --accept-loss"))
+        anyway = Message("to fail over anyway, run ", promote_command(seen, "--accept-loss"))
         remove_cause = Message("remove the cause, or run ", suggest("source promote"))
         refusals = {
             Obstacle.NO_GTIDS: CommandRejected(str(why_no_failover(seen.state))),
@@ -230,6 +232,9 @@ def automatic_target(seen: Observation) -> Address | None:
             Obstacle.UNPROTECTED: CommandRejected(f"{fault.text}, and was not protected", advice=anyway),
             Obstacle.NO_CANDIDATE: CommandRejected(
                 f"{fault.text}, and no candidate can be promoted", advice=accept_doubt_advice(seen)
+            ),
+            Obstacle.MANUAL_ONLY: CommandRejected(
+                f"{fault.text}, and {ONLY_MANUAL}", advice=Message("run ", promote_command(seen))
             ),
             Obstacle.FUTILE: CommandRejected(f"{fault.text}, and the last failovers did not help", advice=remove_cause),
         }
@@ -241,7 +246,7 @@ def automatic_target(seen: Observation) -> Address | None:
         if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
             raise CommandRejected(unconfirmed)
     ready = [at for at in seen.promotable() if not (fault.kind is Kind.CRASHING and seen.poll(at).is_behind)]
-    return seen.best_of(ready)
+    return choose(seen, ready)
 
 
 def probation_changes(seen: Observation, fault: Fault) -> Changes:

@@ -7,7 +7,7 @@ lost ones with a state from before it (`LastPoll.log_gtids`). No delay between t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from kingbus_node.api.failover import Candidate
@@ -73,6 +73,12 @@ class Observation:
 
     def is_reads_only(self, endpoint: Address) -> bool:
         return endpoint in self.config.source.failover.read_replicas
+
+    def is_manual_only(self, endpoint: Address) -> bool:
+        return endpoint in self.config.source.failover.manual_only
+
+    def priority(self, endpoint: Address) -> int:
+        return self.config.source.failover.priorities.get(endpoint, 0)
 
     def poll(self, endpoint: Address) -> LastPoll:
         return self.polls.get(endpoint) or LastPoll()
@@ -347,7 +353,9 @@ class Observation:
     def _candidate(self, endpoint: Address, poll: LastPoll) -> Candidate:
         access_mode = None if poll.current is None else poll.current.access.mode.value
         reasons = self._why_not_promotable(endpoint, poll)
-        return Candidate(str(endpoint), not reasons, reasons, access_mode)
+        return Candidate(
+            str(endpoint), not reasons, reasons, access_mode, self.priority(endpoint), self.is_manual_only(endpoint)
+        )
 
     def obstacles(self) -> dict[Address, list[Text]]:
         """Return the reasons why each candidate cannot be promoted. Those of `candidates` are the same."""
@@ -380,20 +388,15 @@ class Observation:
         """Return the candidates that can be promoted, in the configured order."""
         return [Address.parse(candidate.server) for candidate in self.candidates() if candidate.able]
 
+    def promotable_unnamed(self) -> list[Address]:
+        """Return the candidates that can be promoted, and that an administrator need not name."""
+        return [at for at in self.promotable() if not self.is_manual_only(at)]
+
     def first_promotable(self) -> Address | None:
+        """Return the candidate that can be promoted, and that the configuration puts first."""
         others = (at for at in self.polls if at != self.source)
-        return next((at for at in others if self._candidate(at, self.poll(at)).able), None)
-
-    def preference(self, endpoint: Address) -> tuple[bool, tuple[int, ...]]:
-        """Return a key that sorts the better candidate first: one that is not behind, and then the oldest release
-        series, because a server cannot be relied on to replicate from a newer one.
-        """
-        poll = self.poll(endpoint)
-        return poll.is_behind, () if poll.status is None else poll.status.dialect.series
-
-    def best_of(self, candidates: Iterable[Address]) -> Address | None:
-        """Return the preferred candidate that has applied the most of the log; None if there are none."""
-        return min(candidates, key=lambda at: (self.preference(at), self.missing_count(at)), default=None)
+        ordered = sorted(others, key=lambda at: (self.is_manual_only(at), -self.priority(at)))
+        return next((at for at in ordered if self._candidate(at, self.poll(at)).able), None)
 
     def missing_count(self, endpoint: Address) -> int:
         """Return how many of the log's transactions a server of its flavor has not applied; 0 if that is unknown."""
@@ -404,14 +407,20 @@ class Observation:
         return log_gtids.count_beyond(status.gtids.executed)
 
     def awaits_repointing(self) -> bool:
-        """Return whether no candidate can be promoted now, but one is about to be repointed."""
-        stranded = (
-            self.is_stranded(endpoint, status)
-            and not (self.why_filtered(endpoint, status) or self.is_reads_only(endpoint))
+        """Return whether no candidate can be promoted now, but one is about to be repointed. A manual-only candidate
+        does not stand in for one that is not.
+        """
+        stranded = [
+            endpoint
             for endpoint, poll in self.polls.items()
-            if endpoint not in self.repoint_failures and (status := poll.current) is not None
-        )
-        return any(stranded) and not self.promotable()
+            if endpoint not in self.repoint_failures
+            and (status := poll.current) is not None
+            and self.is_stranded(endpoint, status)
+            and not (self.why_filtered(endpoint, status) or self.is_reads_only(endpoint))
+        ]
+        if all(map(self.is_manual_only, stranded)):
+            return bool(stranded) and not self.promotable()
+        return not self.promotable_unnamed()
 
 
 def may_change(config: Config, state: LogState, endpoint: Address, status: PolledServer) -> bool:

@@ -117,7 +117,7 @@ class PromotionRunner:
         for the end of the promotion. If the new source returns, `Metadata.next_sources` gets it made writable.
         """
         seen = self._topology.observe()
-        if (fault := source_fault(seen)) is None or fault.left > 0 or seen.promotable():
+        if (fault := source_fault(seen)) is None or fault.left > 0 or seen.promotable_unnamed():
             return False
         return any((status := seen.status(at)) and seen.is_detached(status) for at in seen.polls if at != seen.source)
 
