@@ -38,6 +38,7 @@ class MemberStatus:
     :param contact: seconds since the leader sent the newest message that the member has responded to
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
     :param slow: why the member is much slower than a quorum of the others; None if it is not
+    :param avoids_leading: the member's disk is full, it is slower than the leader, or it has just handed over for that
     """
 
     name: str
@@ -53,6 +54,7 @@ class MemberStatus:
     contact: float | None = None
     in_flight_bytes: int | None = None
     slow: Slowness | None = None
+    avoids_leading: bool | None = None
 
 
 class MemberTable:
@@ -223,4 +225,5 @@ class MemberTable:
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,
             slow=None if leadership is None else leadership.slowness(address),
+            avoids_leading=leadership.avoids_leading(progress) if leadership and progress else None,
         )

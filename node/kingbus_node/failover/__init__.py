@@ -3,6 +3,7 @@
 `controller`         the rules that keep a promotion from losing a commit
 `observation`        one immutable view of the servers and the log, from which each decision is made
 `decisions`          decides what to do to the source, and which server replaces it; pure
+`choice`             ranks the candidates; pure
 `replica_decisions`  decides whether each other server is fenced or read-only; pure
 `reconciler`         carries out the decisions while no promotion runs
 `promotion`          the steps of a switchover or a failover
@@ -36,6 +37,10 @@ commits, and `jobs.changes.prepare.failover_advice` warns of their accounts. Tes
 
 The duration of a failover. `estimate` predicts it, in pure functions, from the apply rate that `backlog` measures.
 Tests: ``tests/unit/failover/test_estimate.py``.
+
+The leader's zone. `leader_zone` decides when the leadership moves to the source's zone, in pure functions, and
+`leader_mover` moves it. Tests: ``tests/unit/failover/test_leader_zone.py``,
+``tests/integration/failover/test_staying_near.py``.
 
 The address for reads. `read_decisions` chooses the replicas, in pure functions, and `read_router` records the choice.
 `applied_lag` and `log_lag` measure the lag, and `read_capacity` finds the replicas that are running out of connections.

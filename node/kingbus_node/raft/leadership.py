@@ -602,10 +602,9 @@ class Leadership:
             and m.priority > own.priority
             and m.address not in raft.settings.not_preferred
             and self.counts(m.address)
-            and not (p := self.progress[m.address]).full
+            and not self.avoids_leading(p := self.progress[m.address])
             and not self._is_unresponsive(p)
             and p.match >= raft.commit_index
-            and not self._would_be_slow(p)
         ]
         if not better:
             self._preferred = None
@@ -616,6 +615,10 @@ class Leadership:
         elif raft.now - self._preferred[1] >= raft.settings.priority_timeouts * raft.settings.election_timeout:
             self._preferred = None
             self.transfer(best)
+
+    def avoids_leading(self, progress: Progress) -> bool:
+        """Return whether a follower would soon give the leadership up again, so that no preference should bring it."""
+        return progress.full or self._would_be_slow(progress)
 
     # Slow nodes: see ``pace``
 

@@ -229,6 +229,14 @@ class Probation(NamedTuple):
     seconds: int  # for which the source must work
 
 
+class LeaderMoves(NamedTuple):
+    """The attempts to move the leadership to the source's zone: see `failover.leader_zone`."""
+
+    promotion: int  # the number of the last promotion before them
+    attempts: int
+    time: int  # of the last one
+
+
 class StoredAccount(NamedTuple):
     """The address and account with which a server replicates from this cluster. The password is not stored."""
 
@@ -343,6 +351,7 @@ class Metadata(Mapping[str, Json]):
     # it must be made writable, whatever happened to its promotion.
     next_sources: Key[Sequence[str]] = Key("next_sources", ())
     probation: Key[Probation] = Key("probation", Probation(0, 0))
+    leader_moves: Key[LeaderMoves | None] = Key("leader_moves", None)
     source_starts: Key[SourceStarts | None] = Key("source_starts", None)
     event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
     disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source

@@ -55,6 +55,7 @@ STORED: list[tuple[str, str, Json]] = [
     ("disabled_events", "resting_events", ["`shop`.`nightly`"]),
     ("protected", "protected", [A, B]),
     ("places", "places", {"db-0.db": {"host": "worker-1", "zone": "east"}}),
+    ("leader_moves", "leader_moves", [3, 2, 1700000000]),
     ("starts_fenced", "begin_closed", [A]),
     ("skipped", "lack", [B]),
     ("repointing", "repointing", [B]),
