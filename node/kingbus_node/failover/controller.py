@@ -39,6 +39,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.failover.automatic import AutomaticFailover
+from kingbus_node.failover.choice import ONLY_MANUAL, only_by_name, promote_command
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin, without_lossy_boot
@@ -46,6 +47,7 @@ from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
 from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
+from kingbus_node.failover.leader_mover import LeaderMover
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.failover.outlook import (
@@ -107,6 +109,7 @@ class FailoverController:
         self.doubts = DoubtRecorder(self.topology, ingest)
         self._automatic = AutomaticFailover(self.topology, self._request_failover)
         self._watch = OutageWatch(self.topology, cluster, ingest, self._wake)
+        self._mover = LeaderMover(self.topology, cluster, ingest, switcher.lock)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
@@ -263,6 +266,8 @@ class FailoverController:
         notes = [*progress.warnings]
         if seen.source == endpoint:
             why = Message("the switchover failed: ", progress.error) if progress.error else "no candidate is ready"
+            if only_by_name(seen, seen.promotable()) is not None:
+                why = Message(f"{ONLY_MANUAL}. To replace it, run ", promote_command(seen))
             notes.append(
                 Message(f"no server takes writes until {endpoint} has restarted or is replaced, because ", why)
             )
@@ -350,7 +355,7 @@ class FailoverController:
     # The thread
 
     def _lead(self, leader_term: LeaderTerm) -> None:
-        with self._watch.running(leader_term):
+        with self._watch.running(leader_term), self._mover.running(leader_term):
             while not self.thread.is_over(leader_term):
                 self._manage(leader_term)
 
