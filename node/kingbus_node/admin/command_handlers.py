@@ -107,7 +107,13 @@ class CommandHandlers:
 
     async def transfer(self, request: web.Request) -> web.Response:
         to = (await bodies.read_body(request, bodies.Transfer)).to
-        return web.json_response({"leader": await self._run(request, lambda: self._commands.transfer(to))})
+
+        def transfer_and_warn() -> dict[str, str]:
+            leader = self._commands.transfer(to)
+            warning = self._commands.transfer_warning(leader)
+            return {"leader": leader, "warning": warning} if warning else {"leader": leader}
+
+        return web.json_response(await self._run(request, transfer_and_warn))
 
     async def source(self, request: web.Request) -> web.Response:
         """Return the source's settings and status. Avoids the command threads, which may all be blocked for long."""

@@ -28,6 +28,7 @@ from kingbus_node.cluster.options import REJOIN_KEY, STALL_CAUSES
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.leader_zone import preferred_to
 from kingbus_node.failover.nodes import node_addresses, replica_address
 from kingbus_node.healing.errant_files import with_dismissed
 from kingbus_node.ingest.manager import IngestManager
@@ -371,6 +372,19 @@ class AdminCommands:
     def transfer(self, to: str | None) -> str:
         """Transfer the leadership and return the new leader's name."""
         return self._cluster.membership.transfer(to, _deadline())
+
+    def transfer_warning(self, leader_name: str) -> str:
+        """Return a warning if this new leader will hand over to the source's zone by itself, or ''."""
+        members = self._cluster.members()
+        leader = next((member for member in members if member.name == leader_name), None)
+        nearer = [] if leader is None else preferred_to(leader, members, self._live.current, self._log.state.metadata)
+        if not nearer:
+            return ""
+        return (
+            f"{leader_name} is outside the source's zone, so the leadership will move to "
+            f"{' or '.join(member.name for member in nearer)} in a minute or more. To keep it on {leader_name}, give "
+            "that node a higher raft.priority"
+        )
 
     # -- the binlogs
 

@@ -48,7 +48,10 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
     async def openapi(_request: web.Request) -> web.Response:
         return web.json_response(text=openapi_text())
 
-    new_leader = flat_object(leader=("string", "The name of the new leader."))
+    new_leader = flat_object(
+        leader=("string", "The name of the new leader."),
+        warning=("string", "Present only if the leadership will move on to the source's zone."),
+    )
     live = flat_object(live=("boolean", "Always true."))
     ready = flat_object(ready=("boolean", "Always true. A node that is not ready responds with 503."))
     primary = flat_object(primary=("boolean", "Always true. For any other server the response is 503."))

@@ -212,7 +212,10 @@ def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Make NODE the leader of the Kingbus cluster, or by default the best follower. Replicas stay connected."""
     elected = client.transfer_leadership(node)
     print_result(client.last_json, form, f"{text(elected)} is the leader")
+    warning = client.last_json.get("warning") if isinstance(client.last_json, dict) else None
     priorities = {member.name: member.priority for member in client.members()}
     higher = [text(name) for name, priority in priorities.items() if priority > priorities.get(elected, 0)]
     if higher:
         click.echo(f"leadership will soon return to {', '.join(higher)}, with a higher raft.priority", err=True)
+    elif warning:
+        click.echo(text(warning), err=True)

@@ -261,6 +261,9 @@ class FakeCommands:
     def remove_member(self, name: str) -> None:
         self._record("remove", name)
 
+    def transfer_warning(self, _leader_name: str) -> str:
+        return ""
+
     def transfer(self, to: str | None) -> str:
         self._record("transfer", to)
         return to or "node-2"
