@@ -21,7 +21,7 @@ def test_fifty_seeds_violate_no_check(first):
 
 
 def test_seed_has_the_same_history_in_another_process():
-    result = next(result for result in map(run_seed, range(100)) if result.switches > 1)
+    result = next(result for result in map(run_seed, range(1000)) if result.switches > 1)
     environment = os.environ | {"PYTHONPATH": str(ROOT / "tests"), "PYTHONHASHSEED": "1"}
     command = [sys.executable, "-m", "simulation.failover", f"--seed={result.seed}"]
     assert subprocess.check_output(command, env=environment, text=True) == f"{result}\n"
