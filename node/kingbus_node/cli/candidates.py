@@ -52,6 +52,19 @@ def candidates() -> None:
     is_flag=True,
     help="Add the server as a read replica: Kingbus routes read traffic to it, but never promotes it.",
 )
+@click.option("--zone", metavar="ZONE", help="The server's zone. A failover prefers a candidate in the source's zone.")
+@click.option(
+    "--priority",
+    metavar="N",
+    type=click.IntRange(-1000, 1000),
+    help="Of the candidates that are equally up to date, the one with the highest priority is promoted, whatever its "
+    "zone. A new candidate has 0.",
+)
+@click.option(
+    "--manual-only/--no-manual-only",
+    default=None,
+    help="Promote the server only when `kingbus source promote` names it: never by an automatic failover or a drain.",
+)
 @discard_unlogged_option
 @failover_option
 @rejoin_option
@@ -78,9 +91,12 @@ def add_candidate(
     node_ca: str,
     fill: FillOptions,
     form: Format,
+    zone: str | None,
+    priority: int | None,
     *,
     replace: bool,
     reads_only: bool,
+    manual_only: bool | None,
 ) -> None:
     """Make an empty server or a replica a failover candidate, and wait until it can be promoted.
 
@@ -90,15 +106,31 @@ def add_candidate(
     Adding the first candidate turns GTIDs and failover on. From then on, every commit on the source waits for Kingbus's
     semi-sync acknowledgement.
 
+    To change a candidate's zone or priority, or whether it is manual-only, run the command again with that option.
+
     If the command is interrupted, run it again. If manual steps remain, such as editing my.cnf, it lists them and exits
     with 3.
     """
     if fill.discard_unlogged and not replace:
         raise click.UsageError("--discard-unlogged needs --replace")
+    if zone is not None and not zone.strip():
+        raise click.UsageError("--zone needs the name of a zone")
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import add
+        from kingbus_node.jobs.changes.candidates.preferences import Preferences
     request = add.AddCandidateRequest(
-        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca, replace, reads_only
+        server,
+        fill,
+        mode,
+        rejoin,
+        replicas,
+        ignored_replicas,
+        user,
+        password_file,
+        node_ca,
+        replace,
+        reads_only,
+        Preferences(zone, priority, manual_only),
     )
     with job.running(server) as context:
         result = add.add_candidate(context, request)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -163,6 +164,14 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
         wait_caught_up(db1, server)
         assert server.sql("SELECT * FROM shop.t") == db1.sql("SELECT * FROM shop.t")
 
+    reader.type("kingbus candidates add db2:3306 --zone west --priority 10 --manual-only")
+    listed = json.loads(reader.type("kingbus source primary -o json"))["candidates"]
+    assert [(one["priority"], one["manual_only"], one["is_next"]) for one in listed] == [
+        (10, True, False),
+        (0, False, True),
+    ]
+    assert "west" in reader.type("cat cluster/kingbus.yaml")
+
     assert "is the source" in failing(reader, "kingbus candidates retire db1:3306", 1)
     reader.type("kingbus source promote db3:3306")
     uuid = db1.value("SELECT @@server_uuid")
@@ -181,6 +190,7 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     assert db2.value("SELECT @@super_read_only") == 1
     assert db2.sql("SELECT 1 FROM performance_schema.persisted_variables WHERE VARIABLE_NAME = 'offline_mode'") == []
     assert [one.port for one in source_settings(reader).servers] == [db3.port]
+    assert not re.search("placement|priorities|manual_only", reader.type("cat cluster/kingbus.yaml"))
 
     added = json.loads(reader.type("kingbus candidates add db1:3306 -o json 2>steps"))  # it has data, but no channel
     assert (added["promotable"], added["protected"], added["work_left"]) == (True, True, [])

@@ -52,6 +52,27 @@ def arguments(job):
     return job["spec"]["template"]["spec"]["containers"][0]["args"]
 
 
+@pytest.mark.parametrize(
+    ("words", "candidates"),
+    [
+        ("db3 --priority 5 --manual-only", [DB2 | {"manualOnly": True}, DB3 | {"priority": 5, "manualOnly": True}]),
+        ("db2 --priority -1 --no-manual-only", [DB2 | {"priority": -1}]),
+    ],
+)
+def test_manifest_has_priority_and_manual_only(printed, orders, words, candidates):
+    orders["spec"]["source"]["failover"]["candidates"] = [DB2 | {"manualOnly": True}]
+    _, listing = yaml.safe_load_all(printed(*words.split()))
+    assert listing["spec"]["source"]["failover"] == {"mode": "Manual", "candidates": candidates, "revision": 5}
+
+
+def test_plugin_refuses_a_zone(kubectl, orders):
+    kubectl.set_clusters(orders)
+    plugin = *not_linux.PYTHON, "from kingbus_node.cli.kubectl import main; main()"
+    environment = os.environ | {"PATH": str(kubectl.directory)}
+    refused = run(*plugin, "candidates", "add", "db3", "--zone=a", env=environment, check=False)
+    assert (refused.returncode != 0, "leave out --zone" in refused.stderr) == (True, True)
+
+
 def test_plugin_prints_the_fill_and_the_cluster_also_without_linux(kubectl, orders):
     kubectl.set_clusters(orders)
     plugin = *not_linux.PYTHON, "from kingbus_node.cli.kubectl import main; main()"
@@ -99,6 +120,7 @@ def test_server_that_the_nodes_could_not_manage_is_not_listed(printed, orders, c
     [
         ("db1", "is the source"),
         ("db2 --reads-only", "Retire it first"),
+        ("db3 --reads-only --manual-only", "never promoted"),
         ("db3 --replace", "leave out --replace"),
         ("localhost", "a pod cannot reach"),
     ],

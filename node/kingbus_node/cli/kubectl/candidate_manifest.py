@@ -25,13 +25,16 @@ _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[str]) -> int:
     """Print the Job that fills a server and the BinlogCluster that lists it. Raises click.ClickException."""
     typed = parse(words)
-    command = typed.with_values(yes=None, reads_only=None)
+    command = typed.with_values(yes=None, reads_only=None, priority=None, manual_only=None)
     reads_only = "reads_only" in typed.values
+    preferences = _preferences(typed)
+    if reads_only and preferences:
+        raise click.UsageError("a read replica is never promoted: leave out --priority and --manual-only")
     fill = _fill_command(cluster, command)
     server = command.servers()[0]
     source = cluster.resource["spec"]["source"]
     obstacle = _listing_obstacle(source)
-    listing = _listing(cluster.resource, server, reads_only=reads_only) if obstacle is None else None
+    listing = _listing(cluster.resource, server, preferences, reads_only=reads_only) if obstacle is None else None
     if obstacle is None and "autoFill" in source["failover"]:
         if others := sorted(command.values.keys() - _OPERATOR_OPTIONS):
             option = command.parameters[others[0]].opts[0]
@@ -43,10 +46,24 @@ def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[s
         click.echo(yaml.safe_dump(listing, sort_keys=False, explicit_start=True), nl=False)
     else:
         options = ["-c", cluster.name, "-n", cluster.resource["metadata"]["namespace"]]
+        if priority := preferences.get("priority"):
+            options.append(f"--priority={priority}")
+        if preferences.get("manualOnly"):
+            options.append("--manual-only")
         add = suggest("candidates add", server, *options, *(["--reads-only"] if reads_only else []))
         click.echo(f"# This Job makes {server} a replica. A manifest cannot list it, because {obstacle}.")
         click.echo(f"# When the Job has finished, run: {FOR_PLUGIN.command(add)}")
     return 0
+
+
+def _preferences(command: Command) -> Json:
+    """Return the fields of the server's item in the BinlogCluster that the command sets."""
+    fields: Json = {}
+    if "priority" in command.values:
+        fields["priority"] = int(str(command.values["priority"]))
+    if "manual_only" in command.values:
+        fields["manualOnly"] = bool(command.values["manual_only"])
+    return fields
 
 
 def _fill_command(cluster: Cluster, command: Command) -> Command:
@@ -80,7 +97,7 @@ def _listing_obstacle(source: Json) -> str | None:
     return None
 
 
-def _listing(resource: Json, server: Address, *, reads_only: bool) -> Json:
+def _listing(resource: Json, server: Address, preferences: Json, *, reads_only: bool) -> Json:
     """Return the BinlogCluster with the server listed, and without what the API server adds to it."""
     spec = copy.deepcopy(resource["spec"])
     failover = spec["source"]["failover"]
@@ -90,8 +107,17 @@ def _listing(resource: Json, server: Address, *, reads_only: bool) -> Json:
     if server not in promotable + _addresses(failover.get("readReplicas", ())):
         servers = failover.setdefault("readReplicas" if reads_only else "candidates", [])
         servers.append({"host": server.host, "port": server.port})
-        if "revision" in failover:
-            failover["revision"] += 1
+    if preferences:
+        listed = [*spec["source"]["endpoints"], *failover.get("candidates", ())]
+        if server not in _addresses(listed):
+            raise click.ClickException(f"{server} is a read replica: leave out --priority and --manual-only")
+        item = listed[_addresses(listed).index(server)]
+        item |= preferences
+        for field, value in preferences.items():
+            if not value:  # the default
+                del item[field]
+    if "revision" in failover and spec != resource["spec"]:
+        failover["revision"] += 1
     metadata = {key: resource["metadata"].get(key) for key in ("name", "namespace", "labels")}
     annotations = resource["metadata"].get("annotations", {})
     metadata["annotations"] = {key: value for key, value in annotations.items() if key != _LAST_APPLIED}

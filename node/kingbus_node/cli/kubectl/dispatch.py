@@ -177,6 +177,8 @@ def _choose_pods(cluster: Cluster, command: str, *, wants_leader: bool) -> Seque
 def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words: list[str]) -> int | None:
     """Run a command of the table, and return its exit code, or None if it is left to run like any other."""
     given = _option_names(words)
+    if needs.fills and "--zone" in given:
+        fail("leave out --zone: on Kubernetes, a server's zone comes from the node that runs its pod")
     if needs.archive and (options.local or "--config" in given) and not options.manifest:
         if not options.local:
             print_error("Running on this machine, because --config names a local file.")

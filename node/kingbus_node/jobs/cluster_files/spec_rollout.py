@@ -135,6 +135,8 @@ class SpecRollout:
         # That field is set when a command turns failover off.
         if "source" in changed and "keepService" in source["failover"]:
             self._check_crd_keeps_service(source)
+        if "source" in changed and _has_preferences(source):
+            self._check_crd_keeps_preferences(source)
         if observer.dry_run:
             self._check_users()
             return
@@ -153,6 +155,14 @@ class SpecRollout:
             raise OperationError(
                 f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
                 "longer be updated. Upgrade the CRD and the operator first"
+            )
+
+    def _check_crd_keeps_preferences(self, source: Document) -> None:
+        """Refuse a CRD that would drop ``priority`` and ``manualOnly`` without an error."""
+        if not _has_preferences(self._patch({"source": source}, "--dry-run=server")["spec"]["source"]):
+            raise OperationError(
+                "the CRD is of an earlier release, which knows no priorities or manual-only candidates. Upgrade the "
+                "CRD and the operator first"
             )
 
     def _check_users(self) -> None:
@@ -253,6 +263,11 @@ def _with_places(problem: Problem, files: SpecFiles) -> Problem:
 
 def _spec_digest(pod: Document) -> object:
     return pod.get("metadata", {}).get("annotations", {}).get(_SPEC_DIGEST)
+
+
+def _has_preferences(source: Document) -> bool:
+    servers = (*source["endpoints"], *source["failover"].get("candidates", ()))
+    return any(server.get("priority") or server.get("manualOnly") for server in servers)
 
 
 def _is_ready(pod: Document) -> bool:

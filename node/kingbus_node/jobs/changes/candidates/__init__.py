@@ -7,6 +7,7 @@ promoted. Retiring closes the server to writes first, and then removes it from t
 both writable and unwatched. A server that cannot be reached is only removed.
 
 `add`             ``candidates add``; `replacement` empties the server for ``--replace``
+`preferences`     edits a server's zone and priority, and whether it is manual-only
 `fill`            fills an empty server that is already listed, for the operator's ``failover.autoFill``
 `tune`            ``candidates tune``, which sets up parallel apply
 `retire`          ``candidates retire``

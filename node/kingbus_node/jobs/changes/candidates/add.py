@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
@@ -28,6 +28,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError, rea
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
+from kingbus_node.jobs.changes.candidates.preferences import Preferences, set_preferences
 from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
 from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
@@ -71,6 +72,7 @@ class AddCandidateRequest:
     :ivar user: with `password_file` and `node_ca`, the login with which the server replicates from the nodes
     :ivar replaces_data: ``--replace``, which deletes the data of a server that is no replica
     :ivar reads_only: list the server as a read replica, which is never promoted
+    :ivar preferences: its zone, its priority, and whether it is promoted only by name
     """
 
     server: Address
@@ -84,6 +86,7 @@ class AddCandidateRequest:
     node_ca: str = ""
     replaces_data: bool = False
     reads_only: bool = False
+    preferences: Preferences = field(default_factory=Preferences)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +142,7 @@ class _Addition:
         """Inspect the server, and take the steps that its contents need."""
         if self._request.reads_only:
             self._check_reads_only()
+        self._check_preferences()
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
@@ -244,6 +248,26 @@ class _Addition:
                 "Kingbus routes reads only with failover turned on, which needs a candidate. Add the first server "
                 "without --reads-only",
                 Reason.SETTINGS,
+            )
+
+    def _check_preferences(self) -> None:
+        """Refuse preferences that would have no effect, or that a node would reject."""
+        preferences = self._request.preferences
+        is_reader = self._request.reads_only or self._server in self._files.config.source.failover.read_replicas
+        if is_reader and (preferences.priority or preferences.manual_only):
+            raise OperationError(
+                f"a read replica is never promoted, so {self._server} needs neither --priority nor --manual-only",
+                Reason.SETTINGS,
+            )
+        if not preferences.needs_new_keys:
+            return
+        clients = self._deployment.clients()
+        if earlier := [name for name, client in clients.items() if not client.status(local=True).supports_priorities]:
+            raise OperationError(
+                f"the release on {', '.join(earlier)} knows no zones, priorities or manual-only candidates. Nothing "
+                "was changed",
+                Reason.SETTINGS,
+                advice="Upgrade all nodes first",
             )
 
     def _find_account(self) -> ReplicationAccount:
@@ -375,6 +399,10 @@ class _Addition:
         options = self._request
         with self._session(Job.INSPECT, self._observer) as session:
             own_login = session.login
+        if lists_candidates:  # in the same write, so that the nodes never see the server without --manual-only
+            self._files.change_configuration(
+                lambda document: set_preferences(document, self._server, options.preferences)
+            )
         request = PrepareRequest(
             read_cluster(self._client).source,
             [self._server],
@@ -500,6 +528,9 @@ class _Addition:
         name = self._server
         if (listed := self._find_listed(primary)) is None:
             return [Message(f"The leader does not list {name} yet. See ", suggest("status"), ".")]
+        wanted = self._request.preferences
+        if wanted.priority not in (None, listed.priority) or wanted.manual_only not in (None, listed.manual_only):
+            return [Message(f"The leader does not have the new settings for {name} yet. See ", suggest("status"), ".")]
         if not listed.able:
             return [Message(f"{name} is listed, but ", reason, ".") for reason in listed.reasons]
         reasons = primary.protected.reasons if expects_protection else ()

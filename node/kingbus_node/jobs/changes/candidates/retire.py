@@ -21,6 +21,7 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.jobs.changes.candidates import retired_server
+from kingbus_node.jobs.changes.candidates.preferences import remove_preferences
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
@@ -128,8 +129,15 @@ class _Retirement:
         if server in self._settings.servers:
             self._observer.step(f"Remove {server} from the cluster's settings")
             self._files.change_source(lambda section: retired_server.remove_server(section, server, source))
+        used_hosts = self._used_hosts()
+        self._files.change_configuration(lambda document: remove_preferences(document, server, used_hosts))
         awaits_user = self._deployment.apply()  # it names the nodes that the user must restart
         return not awaits_user or _check_role(self._client, server) is None
+
+    def _used_hosts(self) -> set[str]:
+        """Return the hosts of the nodes, and of the servers that are still listed."""
+        nodes = (Address.parse(member.address) for member in self._client.members() if member.address)
+        return {*self._files.hosts, *(address.host for address in (*nodes, *self._files.config.source.servers))}
 
     def _refuse_if_promoted(self, cluster: RunningCluster) -> None:
         """Refuse to go on if a promotion has chosen the server before the nodes had the new settings."""
