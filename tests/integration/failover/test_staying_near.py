@@ -37,7 +37,7 @@ def test_local_candidate_is_chosen_and_the_leader_follows_the_source(begin):
     configure(manual_only=[stage.name(remote)])
 
     def is_reported():
-        return "no_automatic_failover" in [one["code"] for one in east.status()["health"]["findings"]]
+        return "no_automatic_failover" in [one["code"] for one in east.status()["verdict"]["findings"]]
 
     wait_until(is_reported, 60, "status to say that there would be no automatic failover")
     local.kill()

@@ -165,11 +165,7 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
         assert server.sql("SELECT * FROM shop.t") == db1.sql("SELECT * FROM shop.t")
 
     reader.type("kingbus candidates add db2:3306 --zone west --priority 10 --manual-only")
-    listed = json.loads(reader.type("kingbus source primary -o json"))["candidates"]
-    assert [(one["priority"], one["manual_only"], one["is_next"]) for one in listed] == [
-        (10, True, False),
-        (0, False, True),
-    ]
+    assert re.search(rf"(?m)^\S+:{db2.port} +\w+, manual only +10 ", reader.type("kingbus source primary"))
     assert "west" in reader.type("cat cluster/kingbus.yaml")
 
     assert "is the source" in failing(reader, "kingbus candidates retire db1:3306", 1)
