@@ -181,4 +181,6 @@ def _format_value(value: object) -> str:
         return text("; ".join(f"{name}: {_format_value(inner)}" for name, inner in value.items()) or None)
     if isinstance(value, list):
         return text(", ".join(value) or None)
+    if isinstance(value, dict):
+        return text("; ".join(f"{name}: {_format_value(item)}" for name, item in value.items()) or None)
     return text(value)
