@@ -39,6 +39,7 @@ class MemberStatus:
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
     :param slow: why the member is much slower than a quorum of the others; None if it is not
     :param silence: seconds since a connected member has sent anything. Unlike `contact`, this outlasts an election
+    :param avoids_leading: the member's disk is full, it is slower than the leader, or it has just handed over for that
     """
 
     name: str
@@ -55,6 +56,7 @@ class MemberStatus:
     in_flight_bytes: int | None = None
     slow: Slowness | None = None
     silence: float = 0.0
+    avoids_leading: bool | None = None
 
     @property
     def votes(self) -> bool:
@@ -231,4 +233,5 @@ class MemberTable:
             in_flight_bytes=progress.in_flight_bytes if progress else None,
             slow=None if leadership is None else leadership.slowness(address),
             silence=max(0.0, time.monotonic() - link.last_received) if link else 0.0,
+            avoids_leading=leadership.avoids_leading(progress) if leadership and progress else None,
         )
