@@ -3,6 +3,9 @@
 Automatic failover is on, and the candidate is a former source, so every rule that fences a server is in force. Each
 client keeps one connection and never retries. Meanwhile the source goes through harmless stalls, and must keep its
 route. Example: ``--minutes 60 --flavor mariadb``.
+
+On a bad network (``--loss 1 --outages 1``, as root), commits may pause, the leader may change, and a node that has no
+leader may deny the route. The source must stay, and still no client may see an error.
 """
 
 from __future__ import annotations
@@ -12,19 +15,23 @@ import re
 import threading
 import time
 from collections import Counter
+from collections.abc import Mapping
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 from support.failover.testbed import FailoverEnv
+from support.nodes.processes import NodeProcess
 from support.testbeds.chain import SOURCE
 from support.testbeds.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config.schema import Failover
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from stress.bad_network import BadNetwork, busy_processes, enter_own_network
 from stress.harmless_stalls import HarmlessStalls
 
 _WRITERS = 4
@@ -59,6 +66,27 @@ def _check_route(testbed: FailoverEnv, source: Server, stopping: threading.Event
         assert set(filter(None, answers)) == {200}, f"the source has lost its route ({answers}): {testbed.view()}"
 
 
+def _time_route_gaps(testbed: FailoverEnv, source: Server, gaps: list[float], stopping: threading.Event) -> None:
+    """Add to `gaps` the seconds for which no node confirmed the route, each time that all of them denied it."""
+    path, denied_at = f"/v1/source/primary/{testbed.name(source)}", None
+    while not stopping.wait(0.5):
+        answers = [node.http_status(path) for node in testbed.cluster.nodes]
+        if 200 not in answers and all(answers):
+            denied_at = denied_at or time.monotonic()
+        elif 200 in answers and denied_at:
+            gaps.append(time.monotonic() - denied_at)
+            denied_at = None
+
+
+def _accusations(log_starts: Mapping[NodeProcess, int]) -> list[str]:
+    """Return the lines after these offsets in which a node suspects, fences or replaces a server."""
+    return [
+        match[0]
+        for node, start in log_starts.items()
+        for match in _ACCUSATION.finditer(node.log.read_bytes()[start:].decode(errors="replace"))
+    ]
+
+
 def _protection(testbed: FailoverEnv) -> str:
     """Return "protected", or else the first reason without its numbers."""
     view = testbed.view()
@@ -67,8 +95,7 @@ def _protection(testbed: FailoverEnv) -> str:
     return re.sub(r"[0-9a-f-]*\d[0-9a-f.:-]*", "N", next(iter(view["protected"]["reasons"]), "protected"))
 
 
-def main() -> None:
-    """Run the command line."""
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
@@ -76,8 +103,29 @@ def main() -> None:
     parser.add_argument("--pause", type=float, default=0.1, help="seconds between two commits of a client")
     parser.add_argument("--stall-seconds", type=float, default=45, help="the length of a stall; 0 for no stalls")
     parser.add_argument("--commit-megabytes", type=int, default=1024, help="the size of the large commit")
-    parser.add_argument("--after", default="3s", help="source.failover.after; crashed_after is always 1s")
+    parser.add_argument(
+        "--after", help="source.failover.after: 3s, or its default on a bad network. Other waits are a new cluster's"
+    )
+    parser.add_argument("--loss", type=float, default=0, metavar="PERCENT", help="packets to drop")
+    parser.add_argument(
+        "--outages",
+        type=float,
+        default=0,
+        metavar="SECONDS",
+        help="every few seconds, cut off a node, the source's host or everything for up to this long",
+    )
+    parser.add_argument("--busy", type=int, default=0, metavar="PROCESSES", help="overload the machine")
     args = parser.parse_args()
+    args.is_network_bad = bool(args.loss or args.outages)
+    args.after = args.after or (f"{Failover().after:g}s" if args.is_network_bad else "3s")
+    return args
+
+
+def main() -> None:
+    """Run the command line."""
+    args = _parse_arguments()
+    if args.is_network_bad:
+        enter_own_network()
     waits = {**NEW_CLUSTER_WAITS, "after": args.after}
     release, log = args.release or SOURCE[args.flavor], progress_printer()
     with (
@@ -87,7 +135,8 @@ def main() -> None:
                 pool, release, pool.directory / "stage", mode="automatic", failover=waits, shows_crashes=True
             )
         ) as testbed,
-        ThreadPoolExecutor(_WRITERS + 3) as threads,
+        ThreadPoolExecutor(_WRITERS + 4) as threads,
+        ExitStack() as troubles,
     ):
         former, source = testbed.servers
         Ledger.create(former)
@@ -98,17 +147,22 @@ def main() -> None:
         wait_caught_up(source, former)
         log_starts = {node: node.log.stat().st_size for node in testbed.cluster.nodes}
         term = testbed.cluster.wait_leader().local_status().term
-        log(f"{args.minutes:g} minutes on {release}")
+        log(f"{args.minutes:g} minutes on {release}, with {waits}")
+        troubles.enter_context(busy_processes(args.busy))
         stopping, states = threading.Event(), Counter[str]()
         stalls = HarmlessStalls(source, former, args.stall_seconds, args.commit_megabytes)
         writers = [
             threads.submit(_write, source, client, args.pause, stalls.resting, stopping) for client in range(_WRITERS)
         ]
-        clients = [
-            *writers,
-            threads.submit(_read, former, stopping),
-            threads.submit(_check_route, testbed, source, stopping),
-        ]
+        clients = [*writers, threads.submit(_read, former, stopping)]
+        route_gaps: list[float] = []
+        if args.is_network_bad:
+            network = troubles.enter_context(closing(BadNetwork(testbed, source, args.loss)))
+            clients.append(threads.submit(_time_route_gaps, testbed, source, route_gaps, stopping))
+            if args.outages:
+                clients.append(threads.submit(network.cause_outages, args.outages, stopping))
+        else:
+            clients.append(threads.submit(_check_route, testbed, source, stopping))
         if args.stall_seconds:
             clients.append(threads.submit(stalls.run, stopping, log))
         end, report_at = time.monotonic() + args.minutes * 60, time.monotonic() + _REPORT_SECONDS
@@ -120,20 +174,22 @@ def main() -> None:
                     log(f"no error so far; protected in {states['protected']} of {states.total()} samples")
         finally:
             stopping.set()
-        commits = sum(client.result() or 0 for client in clients)  # raises a client's error
+        wait(clients)
+        troubles.close()
         for state, count in states.most_common():
             log(f"{count:6} x {state}")
-        accusations = [
-            match[0]
-            for node, start in log_starts.items()
-            for match in _ACCUSATION.finditer(node.log.read_bytes()[start:].decode(errors="replace"))
-        ]
+        elections = testbed.cluster.wait_leader().local_status().term - term
+        if args.is_network_bad:
+            log(f"outages: {dict(network.outages)}; the Raft term rose by {elections}")
+            log(f"all nodes denied the route {len(route_gaps)} times, for at most {max(route_gaps, default=0):.1f} s")
+        accusations = _accusations(log_starts)
         assert not accusations, "\n".join(accusations)
-        assert testbed.cluster.wait_leader().local_status().term == term, "the cluster has changed its leader"
-        assert testbed.source() is source, f"the source was replaced: {testbed.view()}"
+        commits = sum(client.result() or 0 for client in clients)  # raises a client's error
+        assert args.is_network_bad or not elections, "the cluster has changed its leader"
+        assert testbed.wait_source() is source, f"the source was replaced: {testbed.view()}"
         wait_caught_up(source, former)
         assert [server.value(f"SELECT COUNT(*) FROM {TABLE}") for server in (source, former)] == [commits, commits]
-        log(f"no client saw an error in {commits} commits, leader and route stayed, and no server was suspected")
+        log(f"no client saw an error in {commits} commits, the source stayed, and no server was suspected")
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from kingbus_node.demo.servers.instance import Server
 from support.testbeds.proxy import CuttingProxy
 
 _POLL_INTERVAL = 0.02
-_NAT_HOST = "127.0.0.2"  # the client itself has that port on 127.0.0.1
+NAT_HOST = "127.0.0.2"  # the client itself has that port on 127.0.0.1
 _NO_LINGER = struct.pack("ii", 1, 0)  # makes close() send a reset
 
 
@@ -22,7 +22,7 @@ class CrashProxy(CuttingProxy):
     """
 
     def __init__(self, server: Server) -> None:
-        root = f"root@'{_NAT_HOST}'"
+        root = f"root@'{NAT_HOST}'"
         server.sql("SET sql_log_bin = 0", f"CREATE USER {root}", f"GRANT ALL ON *.* TO {root} WITH GRANT OPTION")
         self._reserved = ReservedPort()  # a port that the kernel has chosen is lost when listening stops
         super().__init__(server.port, port=self._reserved.number)
@@ -51,7 +51,7 @@ class CrashProxy(CuttingProxy):
         try:
             server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             server.settimeout(10)
-            server.bind((_NAT_HOST, client.getpeername()[1]))
+            server.bind((NAT_HOST, client.getpeername()[1]))
             server.connect(("127.0.0.1", self.target_port))
         except OSError:  # the port is taken, or the server is down
             server.close()
