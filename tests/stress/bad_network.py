@@ -6,7 +6,6 @@ root and nft. All processes share one address, so a host is the set of its ports
 
 from __future__ import annotations
 
-import ctypes
 import os
 import random
 import re
@@ -21,10 +20,10 @@ from support.commands import run
 from support.failover.crash_proxy import NAT_HOST
 from support.failover.testbed import FailoverEnv
 from support.nodes.processes import NodeProcess
+from support.sites.namespaces import enter_new_namespace
 
 from kingbus_node.demo.servers.instance import Server
 
-_CLONE_NEWNET = 0x40000000
 _SECONDS_BETWEEN_OUTAGES = (3, 9)
 _LOSS_SCALE = 100_000
 
@@ -47,8 +46,7 @@ _RULES = """table ip bad_network {{
 
 def enter_own_network() -> None:
     """Move the calling thread, and all that it starts from now on, into a new network namespace."""
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):  # os.unshare needs Python 3.12
-        sys.exit(f"Cannot create a network namespace: {os.strerror(ctypes.get_errno())}. Run it as root.")
+    enter_new_namespace()
     run("ip", "link", "set", "lo", "up")
 
 

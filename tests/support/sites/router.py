@@ -1,6 +1,6 @@
 """Routes IP packets between network namespaces, with delay, loss and rate limits. Needs root.
 
-Usage: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS...``
+Usage: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS[,ADDRESS...]...``
 
 It creates a TUN device named ``line`` in each namespace (see the kernel's Documentation/networking/tuntap.rst), and
 delivers each packet to the target's namespace when it is due. netem does the same, but not every kernel has it.
@@ -11,23 +11,23 @@ NAME, "line": {...}}``, with the fields of `Link`.
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import heapq
 import json
 import os
 import random
 import select
+import socket
 import struct
 import sys
 import time
 from dataclasses import dataclass, field
-from pathlib import Path
+
+from support.sites.namespaces import inside_namespace
 
 DEVICE = "line"
 _TUNSETIFF = 0x400454CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
-_CLONE_NEWNET = 0x40000000
 _MTU = 1500
 
 
@@ -64,11 +64,11 @@ class _Route:
 class Router:
     """The router between all sites."""
 
-    def __init__(self, sites: dict[str, tuple[str, str]]) -> None:
-        """`sites`: namespace and address by name."""
+    def __init__(self, sites: dict[str, tuple[str, list[str]]]) -> None:
+        """`sites`: namespace and addresses by name."""
         self._rng = random.Random(0)
         self._devices = {name: _device(namespace) for name, (namespace, _) in sites.items()}
-        names = {bytes(map(int, address.split("."))): name for name, (_, address) in sites.items()}
+        names = {socket.inet_aton(address): name for name, (_, addresses) in sites.items() for address in addresses}
         self._routes = {
             (source, target): _Route(self._devices[target]) for source in sites for target in sites if source != target
         }
@@ -83,13 +83,10 @@ class Router:
 
     def run(self) -> None:
         """Route packets until stdin closes."""
-        poll = select.epoll()
-        for device in self._devices.values():
-            poll.register(device, select.EPOLLIN)
-        poll.register(0, select.EPOLLIN)
+        inputs = [*self._devices.values(), 0]
         while True:
-            wait = -1.0 if not self._in_flight else max(0.0, self._in_flight[0][0] - time.monotonic())
-            for ready, _ in poll.poll(wait):
+            wait = max(0.0, self._in_flight[0][0] - time.monotonic()) if self._in_flight else None
+            for ready in select.select(inputs, (), (), wait)[0]:  # epoll would round the wait up to a millisecond
                 if ready == 0:
                     command = sys.stdin.readline()
                     if not command:
@@ -141,28 +138,17 @@ class Router:
 
 def _device(namespace: str) -> int:
     """Create a TUN device in a namespace. The returned descriptor stays valid in this process's own namespace."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    with Path("/proc/self/ns/net").open() as home, Path("/run/netns", namespace).open() as target:
-        _enter(libc, target.fileno())
-        try:
-            device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-            fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN | _IFF_NO_PI))
-        finally:
-            _enter(libc, home.fileno())
+    with inside_namespace(namespace):
+        device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+        fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN | _IFF_NO_PI))
     return device
-
-
-def _enter(libc: ctypes.CDLL, namespace: int) -> None:
-    if libc.setns(namespace, _CLONE_NEWNET) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"setns: {os.strerror(number)}")
 
 
 def main() -> None:
     sites = {}
     for argument in sys.argv[1:]:
-        name, namespace, address = argument.split("=")
-        sites[name] = (namespace, address)
+        name, namespace, addresses = argument.split("=")
+        sites[name] = (namespace, addresses.split(","))
     router = Router(sites)
     print("ready", flush=True)
     router.run()
