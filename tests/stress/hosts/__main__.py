@@ -1,6 +1,7 @@
 """``make hosts``: follow the README on six hosts, and inject faults under an application that writes through HAProxy.
 
-It needs root. Example: ``--rounds 20 --seed 7 --flavor mariadb``.
+With ``--sites``, follow "Survive the loss of a site" on eight hosts in three sites, each with HAProxy and a writer, and
+lose sites and the links between them. It needs root. Example: ``--rounds 20 --seed 7 --flavor mariadb``.
 """
 
 from __future__ import annotations
@@ -16,18 +17,20 @@ import sys
 import tempfile
 import threading
 import time
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from support.testbeds.long_runs import progress_printer
 
 from kingbus_node.binlog.constants import Flavor
-from stress.hosts.faults import FAULTS, Outcome
+from stress.hosts.faults import FAULTS, Fault, Outcome
+from stress.hosts.layouts import ONE_SITE, THREE_SITES
 from stress.hosts.observers import Application, Monitor
 from stress.hosts.rounds import Round
-from stress.hosts.site import Site
+from stress.hosts.site_faults import SITE_FAULTS
+from stress.hosts.testbed import Testbed
 
 _PACKAGES = {
     "debootstrap": "debootstrap",
@@ -36,24 +39,29 @@ _PACKAGES = {
     "ip": "iproute2",
     "mkfs.ext4": "e2fsprogs",
 }
+_ALL_FAULTS: Mapping[str, Fault] = {**FAULTS, **SITE_FAULTS}
 _SETTLING = 65
 """The seconds of commits after which Kingbus has stopped counting earlier failovers for stalls and crash loops."""
 
 
 class Results:
-    """The pauses of each fault, and the problems after which the run could go on."""
+    """The pauses and failovers of each fault, and the problems after which the run could go on."""
 
     def __init__(self) -> None:
         self.pauses: dict[str, list[float]] = defaultdict(list)
+        self.failovers = Counter[str]()
         self.problems: list[str] = []
 
     def show(self, flavor: Flavor) -> None:
-        print("\n| fault | rounds | writes stopped: least, s | median, s | most, s | limit, s |\n|---|" + "---:|" * 5)
-        for name, fault in FAULTS.items():
+        print("\n| fault | rounds | failovers | writes stopped: least, s | median, s | most, s | limit, s |")
+        print("|---|" + "---:|" * 6)
+        for name, fault in _ALL_FAULTS.items():
             if pauses := self.pauses[name]:
                 figures = " | ".join(f"{of(pauses):.1f}" for of in (min, statistics.median, max))
-                print(f"| {name} | {len(pauses)} | {figures} | {fault.limit_on(flavor)} |")
-        print("", *self.problems, sep="\n", flush=True)
+                print(f"| {name} | {len(pauses)} | {self.failovers[name]} | {figures} | {fault.limit_on(flavor)} |")
+        rounds = sum(map(len, self.pauses.values()))
+        print(f"\n{rounds} rounds ended healthy, {self.failovers.total()} of them with another source")
+        print(*self.problems, sep="\n", flush=True)
 
 
 def _shuffled(names: Sequence[str], rng: random.Random) -> Iterator[str]:
@@ -64,42 +72,47 @@ def _shuffled(names: Sequence[str], rng: random.Random) -> Iterator[str]:
 
 def _play(this: Round, name: str, results: Results) -> None:
     """Inject a fault, heal, and check. A lost commit, or a cluster that does not recover, raises."""
-    site, fault, ended = this.site, FAULTS[name], threading.Event()
-    this.application.write_directly(this.source, ended)
+    testbed, fault, ended = this.testbed, _ALL_FAULTS[name], threading.Event()
+    if testbed.layout is ONE_SITE:
+        this.application.write_directly(this.source, ended)
+    else:
+        for server in testbed.servers:
+            this.application.write_directly(server, ended, reconnect=True)
     fault.inject(this)
-    site.network.heal()
-    site.boot()
+    testbed.heal()
+    testbed.boot()
     this.wait_healthy()
     ended.set()
     this.check_commits()
-    pause, problems = this.application.longest_pause(this.began), list(this.check_status())
-    if pause > (limit := fault.limit_on(site.flavor) + this.slack):
+    pause, problems = this.longest_pause(), list(this.check_status())
+    if pause > (limit := fault.limit_on(testbed.flavor) + this.slack):
         problems.append(f"writes stopped for {pause:.1f} s, and the limit is {limit:g} s")
     if fault.outcome in (Outcome.UNNOTICED, Outcome.SOURCE_STAYS) and this.has_failed_over():
         problems.append("a working source was replaced")
     if fault.outcome is Outcome.UNNOTICED and this.dropped_sessions():
         problems.append(f"{this.dropped_sessions()} sessions were dropped")
-    site.log(f"  FAILED: {'; '.join(problems)}" if problems else f"  writes stopped for {pause:.1f} s")
+    testbed.log(f"  FAILED: {'; '.join(problems)}" if problems else f"  writes stopped for {pause:.1f} s")
     results.pauses[name].append(pause)
+    results.failovers[name] += this.has_failed_over()
     results.problems += [f"FAILED: {name}: {problem}" for problem in problems]
 
 
-def _run_rounds(site: Site, args: argparse.Namespace, results: Results) -> None:
+def _run_rounds(testbed: Testbed, args: argparse.Namespace, results: Results) -> None:
     rng, limited_failovers = random.Random(args.seed), 0
     names = itertools.islice(_shuffled(args.faults, rng), args.rounds or len(args.faults))
-    with closing(Application()) as application, closing(Monitor(site)) as monitor:
+    with closing(Application(testbed.apps)) as application, closing(Monitor(testbed)) as monitor:
         for number, name in enumerate(names, start=1):
-            if FAULTS[name].outcome is Outcome.LIMITED_FAILOVER:
+            if _ALL_FAULTS[name].outcome is Outcome.LIMITED_FAILOVER:
                 if limited_failovers == 2:
-                    site.log("letting the source take commits for a minute")
+                    testbed.log("letting the source take commits for a minute")
                     time.sleep(_SETTLING)
                     limited_failovers = 0
                 limited_failovers += 1
-            this = Round(site, application, monitor, rng, args.slack)
+            this = Round(testbed, application, monitor, rng, args.slack)
             roles = f"source {this.source.name}, leader {this.leader.name}"
-            site.log(f"round {number} at {time.strftime('%T')}: {name} ({roles})")
+            testbed.log(f"round {number} at {time.strftime('%T')}: {name} ({roles})")
             _play(this, name, results)
-        site.log(f"none of {len(application.committed)} successful commits is missing")
+        testbed.log(f"none of {len(application.committed)} successful commits is missing, and there was no split brain")
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -107,11 +120,16 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, help="default: each fault once")
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, metavar="NAME", help="%(choices)s")
+    parser.add_argument("--sites", action="store_true", help="three sites and their faults, instead of one")
+    parser.add_argument("--round-trip", type=float, default=20, metavar="MS", help="between two sites; default: 20")
+    parser.add_argument("--faults", nargs="+", choices=_ALL_FAULTS, metavar="NAME", help="%(choices)s")
     parser.add_argument("--slack", type=float, default=0, help="seconds to add to each limit, for a busy machine")
     args = parser.parse_args()
+    faults = SITE_FAULTS if args.sites else FAULTS
+    if others := [name for name in args.faults or () if name not in faults]:
+        parser.error(f"{others[0]} is a fault of the run {'without' if args.sites else 'with'} --sites")
     # A documented limit: MariaDB has no table or counter that shows statements failing for lack of space.
-    args.faults = args.faults or [name for name in FAULTS if (name, args.flavor) != ("tablespace-full", Flavor.MARIADB)]
+    args.faults = args.faults or [name for name in faults if (name, args.flavor) != ("tablespace-full", Flavor.MARIADB)]
     return args
 
 
@@ -129,10 +147,11 @@ def main() -> None:
         logs = directory.with_name(f"{directory.name}-logs")
         logs.mkdir()
         log(f"seed {args.seed}, on {args.flavor}; the logs are in {logs}")
-        site = Site(args.flavor, directory, logs, cleanup, log)
-        site.set_up()
+        layout = THREE_SITES if args.sites else ONE_SITE
+        testbed = Testbed(args.flavor, layout, args.round_trip / 1000, directory, logs, cleanup, log)
+        testbed.set_up()
         cleanup.callback(results.show, args.flavor)
-        _run_rounds(site, args, results)
+        _run_rounds(testbed, args, results)
     sys.exit(1 if results.problems else 0)
 
 

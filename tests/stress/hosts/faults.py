@@ -1,4 +1,4 @@
-"""The faults. Each returns once the application writes again; the run then ends partitions and boots hosts."""
+"""The faults in one site. Each returns once the application writes again; the run then ends cuts and boots hosts."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from stress.hosts.databases import ADMINISTRATOR, APPLICATION, DATA, TABLE, connect
 from stress.hosts.rounds import Round
-from stress.hosts.site import documented
+from stress.hosts.testbed import documented
 
-_AFTER, _STALLED_AFTER = 10, 30
+AFTER, STALLED_AFTER = 10, 30
 """The defaults of these settings in source.failover, in seconds."""
 _CRASH_LOOP = 3
 _OUTAGE = 12
-"""The seconds that a fault lasts if nothing is to repair it: more than `_AFTER`, and than status may stay healthy."""
+"""The seconds that a fault lasts if nothing is to repair it: more than `AFTER`, and than status may stay healthy."""
 
 
 def _disk_hangs(this: Round) -> None:
@@ -60,8 +60,8 @@ def _heal_after_full_disk(this: Round) -> None:
 
     this.wait(lambda: advises_rebuild() or this.is_healthy(now), "a rewind or its refusal")
     if advises_rebuild():
-        this.site.log(f"  as status advises: {rebuild}")
-        this.site.dba(f"{rebuild} --yes")
+        this.testbed.log(f"  as status advises: {rebuild}")
+        this.testbed.dba(f"{rebuild} --yes")
 
 
 def _source_keeps_crashing(this: Round) -> None:
@@ -75,12 +75,12 @@ def _source_keeps_crashing(this: Round) -> None:
 
 
 def _leader_is_cut_from_source(this: Round) -> None:
-    this.site.network.cut([this.leader], [this.source.host])
+    this.testbed.cut([this.leader], [this.source.host])
     this.wait_commit()
 
 
 def _nodes_are_cut_from_source(this: Round) -> None:
-    this.site.network.cut(this.site.nodes, [this.source.host])
+    this.testbed.cut(this.testbed.nodes, [this.source.host])
     this.wait_failover()
 
 
@@ -98,14 +98,14 @@ def _source_goes_silent(this: Round) -> None:
 
 
 def _source_and_leader_go_silent(this: Round) -> None:
-    this.site.network.cut([this.source.host, this.leader], this.site.hosts.values())
+    this.testbed.cut([this.source.host, this.leader], this.testbed.hosts.values())
     this.wait_failover()
 
 
 def _leader_leaves_a_dump(this: Round) -> None:
     """The leader goes silent while it is sent more than a socket holds. Its dump must not prevent the next failover."""
     with closing(connect(this.source.host.address, APPLICATION)) as connection:
-        this.site.network.cut([this.leader], this.site.hosts.values())
+        this.testbed.cut([this.leader], this.testbed.hosts.values())
         this.application.insert(connection, size=500_000)
     time.sleep(_OUTAGE)
     _source_goes_silent(this)
@@ -113,22 +113,23 @@ def _leader_leaves_a_dump(this: Round) -> None:
 
 def _leader_leaves_a_lock(this: Round) -> None:
     """The leader goes silent while it rewinds the former source. The next one must finish that."""
-    site, former = this.site, this.source
-    site.network.cut(site.nodes, [former.host])
+    testbed, former = this.testbed, this.source
+    testbed.cut(testbed.nodes, [former.host])
     time.sleep(1)  # for errant transactions
     _source_goes_silent(this)
     former.host.boot()
     former.host.run(f"systemctl start {former.unit}")  # waits for it
-    leader = site.leader()
+    leader = testbed.leader()
     with closing(connect(former.host.address, ADMINISTRATOR)) as connection:
-        site.network.heal()
+        testbed.heal()
         is_locked = f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('{PROVISION_LOCK}')"
         this.wait(lambda: connection.query(is_locked), "the rewind's lock", interval=0.02)
         leader.power_off()
-    survivor = next(node for node in site.nodes if node is not leader)
+    survivor = next(node for node in testbed.nodes if node is not leader)
 
     def is_candidate() -> bool:
-        return any(server["able"] for server in (site.ask(survivor, "/v1/source/primary") or {}).get("candidates", ()))
+        view = testbed.ask(survivor, "/v1/source/primary") or {}
+        return any(server["able"] for server in view.get("candidates", ()))
 
     this.wait(is_candidate, f"the next leader to rewind {former.name}", interval=1)
 
@@ -149,27 +150,28 @@ def _source_returns_empty(this: Round) -> None:
         failover.result()
     strays = this.source.sql(f"SELECT id FROM {TABLE}")
     assert not strays, f"HAProxy has sent {len(strays)} commits to the empty server"
-    if this.site.flavor is Flavor.MARIADB:  # `candidates add` refuses a former source's id, and cannot change it there
+    if this.testbed.flavor is Flavor.MARIADB:
+        # `candidates add` refuses a former source's id, and cannot change it there
         this.source.add_options(f"[mysqld]\nserver_id = {int(time.time())}\n")
     this.source.lose_data()
-    this.site.dba_with_restarts(f"kingbus candidates add {this.source.name}")
+    this.testbed.dba_with_restarts(f"kingbus candidates add {this.source.name}")
 
 
 def _follower_goes_silent(this: Round) -> None:
-    this.site.network.cut([this.follower], this.site.hosts.values())
+    this.testbed.cut([this.follower], this.testbed.hosts.values())
     time.sleep(_OUTAGE)
 
 
 def _passwords_rotate(this: Round) -> None:
     for command in ("passwords rotate", "passwords discard"):
-        this.site.dba(documented("docs/tasks/change-a-password.md", command))
+        this.testbed.dba(documented("docs/tasks/change-a-password.md", command))
 
 
 def _quorum_is_lost(this: Round) -> None:
-    site = this.site
-    site.network.cut(site.nodes, site.nodes)
+    testbed = this.testbed
+    testbed.cut(testbed.nodes, testbed.nodes)
     time.sleep(_OUTAGE)
-    setting = "rpl_semi_sync_source_enabled" if site.flavor is Flavor.MYSQL else "rpl_semi_sync_master_enabled"
+    setting = "rpl_semi_sync_source_enabled" if testbed.flavor is Flavor.MYSQL else "rpl_semi_sync_master_enabled"
     this.source.host.run("mysql", stdin=documented("docs/tasks/take-writes-without-the-cluster.md", setting))
     this.wait_commit()
 
@@ -177,6 +179,7 @@ def _quorum_is_lost(this: Round) -> None:
 class Outcome(Enum):
     UNNOTICED = auto()  # the source stays, and so does every session
     SOURCE_STAYS = auto()
+    EITHER = auto()  # the source may stay or be replaced
     FAILOVER = auto()
     LIMITED_FAILOVER = auto()  # Kingbus makes only two of these, until a source has taken commits for a minute
 
@@ -190,23 +193,23 @@ class Fault(NamedTuple):
     is_silent: bool = False
 
     def limit_on(self, flavor: Flavor) -> float:
-        return self.limit + _STALLED_AFTER - _AFTER if self.is_silent and flavor is Flavor.MARIADB else self.limit
+        return self.limit + STALLED_AFTER - AFTER if self.is_silent and flavor is Flavor.MARIADB else self.limit
 
 
 FAULTS: Mapping[str, Fault] = {
-    "disk-hung": Fault(_disk_hangs, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
-    "disk-full": Fault(_disk_fills, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
-    "tablespace-full": Fault(_tablespace_fills, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
-    "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, _AFTER + 6),
+    "disk-hung": Fault(_disk_hangs, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
+    "disk-full": Fault(_disk_fills, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
+    "tablespace-full": Fault(_tablespace_fills, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
+    "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, AFTER + 6),
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
-    "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
-    "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, _AFTER + 3),
-    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, _AFTER + 3, is_silent=True),
-    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
-    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
-    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
-    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, _AFTER + 10, is_silent=True),
-    "empty-server": Fault(_source_returns_empty, Outcome.FAILOVER, _AFTER + 6),
+    "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
+    "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, AFTER + 3),
+    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, AFTER + 3, is_silent=True),
+    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, AFTER + 6, is_silent=True),
+    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, AFTER + 6, is_silent=True),
+    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, AFTER + 6, is_silent=True),
+    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, AFTER + 10, is_silent=True),
+    "empty-server": Fault(_source_returns_empty, Outcome.FAILOVER, AFTER + 6),
     "follower-silent": Fault(_follower_goes_silent, Outcome.UNNOTICED, 3),
     "rotation": Fault(_passwords_rotate, Outcome.UNNOTICED, 3),
     "quorum-lost": Fault(_quorum_is_lost, Outcome.SOURCE_STAYS, _OUTAGE + 5),

@@ -1,23 +1,21 @@
-"""Hosts that boot systemd in containers, their disks, and their network, which has no route out."""
+"""Hosts that boot systemd in containers, and their disks."""
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import subprocess
 import uuid
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from support.commands import run
+from support.sites.namespaces import enter_namespace
 
 from kingbus_node.demo.waiting import wait_until
-
-NODES, SERVERS, APP = ("node-1", "node-2", "node-3"), ("db1", "db2"), "app"
-_NUMBERS = {name: number for number, name in enumerate((*NODES, *SERVERS, APP), start=11)}
-_SUBNET = "10.78.0"
+from stress.hosts.layouts import Layout
+from stress.hosts.networks import Network
 
 # systemd-nspawn needs the unified cgroup hierarchy at its usual place, also on a machine that still has the old ones.
 _BOOT = """
@@ -28,38 +26,6 @@ shift 2
 exec systemd-nspawn --boot --directory=root --keep-unit --register=no --console=read-only --resolv-conf=off \
     --link-journal=no "$@"
 """
-
-
-class Network:
-    """A bridge in the network namespace `name`."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        run("ip", "netns", "add", name)
-        self.link("add", "switch", "up", "type", "bridge")
-
-    def link(self, *arguments: str) -> None:
-        run("ip", "-n", self.name, "link", *arguments)
-
-    def cut(self, some: Iterable[Host], others: Iterable[Host]) -> None:
-        """Drop all packets between two groups of hosts."""
-        left, right = (", ".join(host.address for host in group) for group in (some, others))
-        self._nft(f"""table bridge partitions {{
-            chain cuts {{
-                type filter hook forward priority 0
-                ip saddr {{ {left} }} ip daddr {{ {right} }} drop
-                ip daddr {{ {left} }} ip saddr {{ {right} }} drop
-            }}
-        }}""")
-
-    def heal(self) -> None:
-        self._nft("flush ruleset")
-
-    def _nft(self, rules: str) -> None:
-        run("ip", "netns", "exec", self.name, "nft", "-f", "-", stdin=rules + "\n")
-
-    def close(self) -> None:
-        run("ip", "netns", "delete", self.name)
 
 
 class Disk:
@@ -104,9 +70,16 @@ class Host:
     """One machine. `layers` make up its root, topmost first, and `mounts` maps its directories to ours."""
 
     def __init__(
-        self, name: str, network: Network, directory: Path, layers: Sequence[Path], mounts: Mapping[str, Path]
+        self,
+        name: str,
+        layout: Layout,
+        network: Network,
+        directory: Path,
+        layers: Sequence[Path],
+        mounts: Mapping[str, Path],
     ) -> None:
-        self.name, self.address = name, f"{_SUBNET}.{_NUMBERS[name]}"
+        self.name, self.site, self.address = name, layout.site_of(name), layout.address(name)
+        self._layout = layout
         self._network, self._directory, self._layers, self._mounts = network, directory, layers, mounts
         self._machine = f"{network.name}-{name}"
         self._namespace = Path("/run/netns", self._machine)
@@ -114,7 +87,7 @@ class Host:
         self._container: subprocess.Popen[bytes] | None = None
         for folder in ("upper/etc", "work", "root"):
             (directory / folder).mkdir(parents=True)
-        names = "".join(f"{_SUBNET}.{number} {other}.example {other}\n" for other, number in _NUMBERS.items())
+        names = "".join(f"{layout.address(other)} {other}.example {other}\n" for other in layout.hosts)
         self.written("etc/hosts").write_text(f"127.0.0.1 localhost\n{names}")
         self.written("etc/hostname").write_text(f"{name}\n")
         self.written("etc/machine-id").write_text(f"{uuid.uuid4().hex}\n")
@@ -128,11 +101,13 @@ class Host:
         if self._container is not None:
             return
         run("ip", "netns", "add", self._machine)
-        card = ("eth0", "address", f"02:00:00:00:00:{_NUMBERS[self.name]}", "netns", self._machine)
+        card = ("eth0", "address", self._layout.hardware_address(self.name), "netns", self._machine)
         self._network.link("add", self.name, "up", "master", "switch", "type", "veth", "peer", *card)
         run("ip", "-n", self._machine, "address", "add", f"{self.address}/24", "dev", "eth0")
         for device in ("lo", "eth0"):
             run("ip", "-n", self._machine, "link", "set", device, "up")
+        if len(self._layout.sites) > 1:
+            run("ip", "-n", self._machine, "route", "add", "default", "via", self._layout.gateway(self.site))
         self._cgroup.mkdir()
         command = ["unshare", "--mount", "sh", "-ec", _BOOT, "boot", self._cgroup, ":".join(map(str, self._layers))]
         command += [f"--machine={self._machine}", f"--network-namespace-path={self._namespace}"]
@@ -164,9 +139,7 @@ class Host:
 
     def enter_network(self) -> None:
         """Move the calling thread, and all that it starts from now on, into this host's network."""
-        with self._namespace.open() as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
-                raise OSError(ctypes.get_errno(), f"cannot enter the network of {self.name}")
+        enter_namespace(self._machine)
 
     def journal(self) -> str:
         """Return the log of all boots, also while the host is off."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 from kingbus_node.demo.waiting import wait_until
 from stress.hosts.databases import TABLE, Database
-from stress.hosts.observers import Application, Monitor, healthy_without_commits
-from stress.hosts.site import Site
+from stress.hosts.observers import Application, Client, Monitor, healthy_without_commits
+from stress.hosts.testbed import Testbed
 
 _PATIENCE = 120
 """Seconds. It is well below the five minutes after which a server ends a dead leader's session by itself."""
@@ -17,16 +18,20 @@ _STATUS_LIMIT = 10
 
 
 class Round:
-    """Begins once the cluster is healthy. `slack` is added to every time limit."""
+    """Begins once the cluster is healthy. `slack` is added to every time limit.
+
+    `served`: the clients that must be able to write while the fault lasts.
+    """
 
     def __init__(
-        self, site: Site, application: Application, monitor: Monitor, rng: random.Random, slack: float
+        self, testbed: Testbed, application: Application, monitor: Monitor, rng: random.Random, slack: float
     ) -> None:
-        self.site, self.application, self.monitor, self.slack = site, application, monitor, slack
-        self.wait_healthy()
-        self.source, self.leader = site.source(), site.leader()
-        (self.candidate,) = (server for server in site.servers if server is not self.source)
-        self.follower = rng.choice([node for node in site.nodes if node is not self.leader])
+        self.testbed, self.application, self.monitor, self.slack = testbed, application, monitor, slack
+        self.rng, self.served = rng, list(application.clients)
+        self.wait(lambda: self.is_healthy(0) and all(client.times for client in self.served), "a healthy cluster")
+        self.source, self.leader = testbed.source(), testbed.leader()
+        (self.candidate,) = (server for server in testbed.servers if server is not self.source)
+        self.follower = rng.choice([node for node in testbed.nodes if node is not self.leader])
         self.began, self._dropped_before = time.monotonic(), application.dropped
 
     def wait(self, condition: Callable[[], object], what: str, interval: float = 0.2) -> None:
@@ -35,39 +40,64 @@ class Round:
 
         wait_until(condition, _PATIENCE + self.slack, what, interval=interval, found=statuses)
 
+    def other_sites(self, *sites: str) -> list[str]:
+        return [site for site in self.testbed.layout.sites if site not in sites]
+
+    def give_up(self, site: str) -> None:
+        """Expect no commit from the client in a site while the fault lasts."""
+        self.served = [client for client in self.served if client.host.site != site]
+
+    def move_leader(self, site: str) -> None:
+        """Make the node in a site the leader, before the fault begins."""
+        (node,) = (node for node in self.testbed.nodes if node.site == site)
+        if node is not self.testbed.leader():
+            self.testbed.dba(f"kingbus leader transfer {node.name}")
+            self.wait_healthy()
+        self.leader = self.testbed.leader()
+        self.testbed.log(f"  the leader is in {self.leader.site}, and the source in {self.source.host.site}")
+        self.began, self._dropped_before = time.monotonic(), self.application.dropped
+
     def wait_commit(self) -> None:
-        """Wait for a commit through HAProxy that cannot have been on its way already."""
-        times, soon = self.application.times, time.monotonic() + 1
-        self.wait(lambda: times and times[-1] > soon, "a commit through HAProxy")
+        """Wait for a commit of each served client that cannot have been on its way already."""
+        self._wait_commits(self.served)
+
+    def _wait_commits(self, clients: Sequence[Client]) -> None:
+        soon = time.monotonic() + 1
+        for client in clients:
+            self.wait(partial(client.has_committed_since, soon), f"a commit through HAProxy on {client.host.name}")
 
     def is_healthy(self, since: float) -> bool:
-        return sum(sample.is_healthy for sample in self.monitor.latest(since)) == len(self.site.nodes)
+        return sum(sample.is_healthy for sample in self.monitor.latest(since)) == len(self.testbed.nodes)
 
     def wait_healthy(self) -> None:
         now = time.monotonic()
-        self.wait_commit()
+        self._wait_commits(self.application.clients)
         self.wait(lambda: self.is_healthy(now), "a healthy cluster")
 
     def has_failed_over(self) -> bool:
-        return self.application.server == self.candidate.host.name
+        return all(client.server == self.candidate.host.name for client in self.served)
 
     def wait_failover(self) -> None:
         self.wait(self.has_failed_over, f"a commit on {self.candidate.name}")
+
+    def longest_pause(self) -> float:
+        return max(client.longest_pause(self.began) for client in self.served)
 
     def dropped_sessions(self) -> int:
         return self.application.dropped - self._dropped_before
 
     def check_commits(self) -> None:
-        """Require every successful commit of the run on the source, and then on its replica."""
-        committed, source = self.application.committed.copy(), self.site.source()
+        """Require every successful commit of the run on the source, and then the same rows on its replica."""
+        assert not self.application.split_brains, f"two servers have committed: {self.application.split_brains[:10]}"
+        committed, source = self.application.committed.copy(), self.testbed.source()
 
-        def missing(server: Database) -> list[int]:
-            return sorted(committed - {row for (row,) in server.sql(f"SELECT id FROM {TABLE}")})
+        def rows(server: Database) -> set[int]:
+            return {row for (row,) in server.sql(f"SELECT id FROM {TABLE}")}
 
-        lost = missing(source)
+        lost = sorted(committed - rows(source))
         assert not lost, f"the source {source.name} lacks {len(lost)} successful commits, such as {lost[:10]}"
-        (replica,) = (server for server in self.site.servers if server is not source)
-        self.wait(lambda: not missing(replica), f"every commit on {replica.name}", interval=1)
+        (replica,) = (server for server in self.testbed.servers if server is not source)
+        self.wait(lambda: committed <= rows(replica) <= rows(source), f"the source's rows on {replica.name}", 0.5)
 
     def check_status(self) -> Iterator[str]:
         """Yield what is wrong, if a node was healthy long after the last commit."""

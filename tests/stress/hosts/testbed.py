@@ -1,4 +1,4 @@
-"""Six hosts with a protected source behind HAProxy, set up as the README and the manual say."""
+"""Hosts with a protected source behind HAProxy, set up as the README and the manual say."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import json
 import re
 import ssl
 import subprocess
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -14,6 +15,8 @@ from typing import Any
 
 from support.commands import run
 from support.paths import ROOT
+from support.sites.links import Links
+from support.sites.namespaces import enter_namespace
 from support.testbeds.long_runs import Report
 
 from kingbus_node.binlog.constants import Flavor
@@ -21,8 +24,11 @@ from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
 from stress.hosts.databases import ADMINISTRATOR, DATA, INSTALL_CLIENT, MYSQL_HOME, Database
 from stress.hosts.image import debian_image, kingbus_layer
-from stress.hosts.machines import APP, NODES, SERVERS, Disk, Host, Network
+from stress.hosts.layouts import APPS, NODES, ONE_SITE, SERVERS, Layout
+from stress.hosts.machines import Disk, Host
+from stress.hosts.networks import Network, connect_observer, connect_sites
 
+_SITES_PAGE = "docs/tasks/survive-the-loss-of-a-site.md"
 _WORK_LEFT = 3
 """The exit code of a command that has printed lines for my.cnf."""
 _OPTION_LINES = re.compile(r"my\.cnf on (\S+), and restart it:\n((?: {4}.*\n)+)")
@@ -36,49 +42,96 @@ def documented(page: str, text: str) -> str:
     return found[0]
 
 
-class Site:
-    """The hosts. `app` has the DBA's shell and HAProxy. `cleanup` ends everything, and first copies logs to `logs`."""
+class Testbed:
+    """The hosts of a layout, whose sites are `round_trip` seconds apart. `app` has the DBA's shell.
 
-    def __init__(self, flavor: Flavor, directory: Path, logs: Path, cleanup: ExitStack, log: Report) -> None:
-        self.flavor, self.logs, self.log = flavor, logs, log
+    `cleanup` ends everything, and first copies logs to `logs`.
+    """
+
+    links: Links
+    """The links between the sites, if there are several."""
+
+    def __init__(
+        self,
+        flavor: Flavor,
+        layout: Layout,
+        round_trip: float,
+        directory: Path,
+        logs: Path,
+        cleanup: ExitStack,
+        log: Report,
+    ) -> None:
+        self.flavor, self.layout, self.logs, self.log = flavor, layout, logs, log
         image = debian_image(log)
         # Real hosts share no disk. On a common one, a server's clone or recovery would hold up the nodes' syncs.
         run("mount", "-t", "tmpfs", "-o", "size=16g,mode=700", "tmpfs", directory)
         cleanup.callback(run, "umount", "--lazy", directory)
         layers = kingbus_layer(image, directory / "install"), image
         programs = {MYSQL_HOME: ensure("mysql-8.4", log).directory / "root"} if flavor is Flavor.MYSQL else {}
-        self.network = cleanup.enter_context(closing(Network(directory.name.replace("_", "0"))))
+        self._name = directory.name.replace("_", "0")
+        self._networks = {
+            site: cleanup.enter_context(closing(Network(f"{self._name}-{site}"))) for site in layout.sites
+        }
+        if layout is not ONE_SITE:
+            self.links = connect_sites(layout, self._networks, round_trip, cleanup)
+            connect_observer(self._name, layout, self._networks, cleanup)
         disks = {name: cleanup.enter_context(closing(Disk(directory / f"{name}-disk"))) for name in SERVERS}
         self.hosts: dict[str, Host] = {}
-        for name in (*NODES, *SERVERS, APP):
+        for name in layout.hosts:
             mounts = programs | ({DATA: disks[name].path} if name in disks else {})
-            self.hosts[name] = Host(name, self.network, directory / name, layers, mounts)
+            network = self._networks[layout.site_of(name)]
+            self.hosts[name] = Host(name, layout, network, directory / name, layers, mounts)
             cleanup.callback(self.hosts[name].power_off)
         cleanup.callback(self.save_journals)
-        self.app, self.nodes = self.hosts[APP], [self.hosts[name] for name in NODES]
+        self.apps = [self.hosts[name] for name in APPS if name in self.hosts]
+        self.app, self.nodes = self.apps[0], [self.hosts[name] for name in NODES]
         self.servers = [Database(self.hosts[name], disks[name], flavor) for name in SERVERS]
 
     def set_up(self) -> None:
-        """Boot and install everything. From then on, the calling thread is in the network of `app`."""
+        """Boot and install everything. From then on, the calling thread is in the network of `app`, or with several
+        sites in one that reaches them all.
+        """
         self.log("booting the hosts, and installing the database servers")
         self.boot()
-        self.app.enter_network()
+        if self.layout is ONE_SITE:
+            self.app.enter_network()
+        else:
+            enter_namespace(self._name)
         with ThreadPoolExecutor() as threads:
             list(threads.map(Database.install, self.servers))
         self.servers[0].create_application()
         self.app.run(INSTALL_CLIENT[self.flavor])
         self.app.run("umask 077; cat > .my.cnf", stdin=f"[client]\nuser={ADMINISTRATOR}\npassword={ADMINISTRATOR}\n")
-        self.log("following the README")
-        prepare, *others = documented("README.md", "kingbus setup").splitlines()
-        self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover automatic --rejoin rewind")
-        self.dba("\n".join(others))
+        if self.layout is ONE_SITE:
+            self.log("following the README")
+            prepare, *others = documented("README.md", "kingbus setup").splitlines()
+            self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover automatic --rejoin rewind")
+            self.dba("\n".join(others))
+        else:
+            self.log(f"following {_SITES_PAGE}")
+            self.dba_with_restarts(documented(_SITES_PAGE, "kingbus source prepare"))
+            self.dba(documented(_SITES_PAGE, "kingbus setup"))
         hook = documented("docs/tasks/stop-a-database-server.md", "--print hook")
         for server in self.servers:
             server.host.run(hook.replace("mysql.service", server.unit))
-        self.dba("""
-            cp cluster/haproxy.cfg /etc/haproxy/
-            cp cluster/certs/ca.crt /etc/haproxy/kingbus.crt
-            systemctl start haproxy""")
+        haproxy = documented("docs/tasks/route-applications-to-the-source.md", "haproxy -c")
+        for app in self.apps:
+            if app is not self.app:
+                self.dba(f"tar -c cluster/haproxy.cfg cluster/certs/ca.crt | ssh {app.name} tar -x")
+            app.run(f"systemctl enable haproxy\n{haproxy}")
+
+    def cut(self, some: Iterable[Host], others: Iterable[Host]) -> None:
+        """Drop all packets between two groups of hosts, in the layout with one site."""
+        (network,) = self._networks.values()
+        network.cut([host.address for host in some], [host.address for host in others])
+
+    def heal(self) -> None:
+        """End all faults of the network."""
+        if self.layout is ONE_SITE:
+            (network,) = self._networks.values()
+            network.heal()
+        else:
+            self.links.heal()
 
     def boot(self) -> None:
         """Start the hosts that are off."""
