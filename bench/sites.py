@@ -3,6 +3,8 @@
 Measure how long the cluster takes to replicate a backlog to the second site, which completes the majority, and to the
 third. The baseline is one TCP connection that carries as many bytes over the same link. Its two ends run in the
 namespaces as ``python -m bench.sites --receive`` and ``--send HOST:PORT BYTES``.
+
+With ``--commits``, measure instead what a commit costs at several distances; see `bench.site_commits`.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from bench.site_commits import print_commit_costs
 from support.nodes.processes import NodeProcess, Placement
 from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
 from support.sites.router import Link
@@ -179,6 +182,8 @@ def _send(where: str, count: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=100)
+    parser.add_argument("--commits", action="store_true", help="measure commits, compared with a semi-sync replica")
+    parser.add_argument("--round-trips", type=float, nargs="+", default=[2, 20, 60], metavar="MS", help="for --commits")
     parser.add_argument("--receive", action="store_true")
     parser.add_argument("--send", nargs=2, metavar=("WHERE", "BYTES"))
     args = parser.parse_args()
@@ -187,6 +192,9 @@ def main() -> None:
         return
     if args.send:
         _send(args.send[0], int(args.send[1]))
+        return
+    if args.commits:
+        print_commit_costs(args.round_trips)
         return
     control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
     print(f"100 Mbit/s, round trips of 60 ms (next) and 150 ms (far), 0.1 % loss, 2 ms jitter, TCP with {control}")
