@@ -106,7 +106,10 @@ def _host_down(seen: Observation) -> Fault | None:
         return None
     if seen.outage is not None and seen.outage.found in (Found.SOURCE, Found.REFUSAL):
         return None  # it takes new connections, so only the voters' sessions are cut off
-    remaining = host_down_wait(seen.config, seen.metadata) - silence.confirmed
+    # A host that can only send repeats its packets now and then. That must not restart the wait of `after`.
+    remaining = min(
+        host_down_wait(seen.config, seen.metadata) - silence.confirmed, limits.after - seen.poll(seen.source).age
+    )
     text = f"the host of {seen.source} has sent no packet for {silence.confirmed:.0f} s"
     return Fault(Kind.DOWN, text, remaining, is_seen_down=True)
 

@@ -6,6 +6,7 @@ import pytest
 
 from kingbus_node.store.metadata import Metadata, Probation
 
+from .network import WatchSession
 from .scripting import BOTH, simulated
 
 NEW_CLUSTER = {"after": 10, "stalled_after": 30, "crashed_after": 1, "host_down_after": 2.5}
@@ -127,6 +128,17 @@ def test_third_lost_host_in_a_row_gets_the_wait_of_after(world):
     world.record(Metadata.probation.to(Probation(2, 60)))
     lose(world, world.db1)
     assert 9 <= world.seconds_until_replaced(world.db1) < 11
+
+
+@simulated(BOTH, mode="automatic")
+def test_stray_packets_do_not_restart_the_wait_of_after(world, monkeypatch):
+    """A host that can only send repeats its last segments, here every five seconds."""
+    silence = WatchSession.host_silence
+    monkeypatch.setattr(WatchSession, "host_silence", lambda session: silence(session) % 5)
+    world.set_waits(**NEW_CLUSTER)
+    world.record(Metadata.probation.to(Probation(2, 60)))
+    lose(world, world.db1)
+    assert 9 <= world.seconds_until_replaced(world.db1) < 14
 
 
 @simulated(BOTH, mode="automatic")
