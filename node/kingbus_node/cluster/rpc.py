@@ -97,11 +97,13 @@ def _receive(connection: socket.socket, deadline: float, is_cancelled: Callable[
 def call_leader(
     cluster: Cluster, kind: str, request: object, timeout: float, is_cancelled: Callable[[], bool] = lambda: False
 ) -> object:
-    """Like `call`, to the leader, which must be another node. Also raises RpcError if there is no leader."""
+    """Like `call`, to the leader. Also raises RpcError if there is no leader, or if it is this node."""
     name = cluster.leader
     leader = next((member for member in cluster.members() if member.name == name), None)
     if leader is None:
         raise RpcError("there is no leader now")
+    if leader.address == cluster.address:  # connecting would log that two nodes have this address
+        raise RpcError("this node has just become the leader")
     return call(cluster, leader, kind, request, timeout, is_cancelled)
 
 

@@ -6,6 +6,7 @@ import contextlib
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -104,3 +105,9 @@ def test_malformed_request_or_response_fails_only_the_call(pair: Pair, line: byt
     pair.handler = nonsense
     with pytest.raises(rpc.RpcError, match="node-1"):
         pair.call("?")
+
+
+def test_node_that_has_become_the_leader_does_not_call_itself() -> None:
+    cluster: Any = SimpleNamespace(leader=LEADER.name, address=LEADER.address, members=lambda: [LEADER])
+    with pytest.raises(rpc.RpcError, match="this node has just become the leader"):
+        rpc.call_leader(cluster, "weather", "?", SECONDS)
