@@ -17,8 +17,8 @@ from stress.hosts.databases import ADMINISTRATOR, APPLICATION, DATA, TABLE, conn
 from stress.hosts.rounds import Round
 from stress.hosts.testbed import documented
 
-AFTER, STALLED_AFTER = 10, 30
-"""The defaults of these settings in source.failover, in seconds."""
+AFTER, STALLED_AFTER, HOST_DOWN_AFTER = 10, 30, 2.5
+"""These settings of source.failover in a new cluster, in seconds."""
 _CRASH_LOOP = 3
 _OUTAGE = 12
 """The seconds that a fault lasts if nothing is to repair it: more than `AFTER`, and than status may stay healthy."""
@@ -185,15 +185,15 @@ class Outcome(Enum):
 
 
 class Fault(NamedTuple):
-    """`limit`: the seconds for which writes may stop. `is_silent`: the source's host answers no packet."""
+    """`limit`: the seconds for which writes may stop.
+
+    `has_short_wait`: that limit relies on ``host_down_after``, in whose place ``after`` applies on probation.
+    """
 
     inject: Callable[[Round], None]
     outcome: Outcome
     limit: float
-    is_silent: bool = False
-
-    def limit_on(self, flavor: Flavor) -> float:
-        return self.limit + STALLED_AFTER - AFTER if self.is_silent and flavor is Flavor.MARIADB else self.limit
+    has_short_wait: bool = False
 
 
 FAULTS: Mapping[str, Fault] = {
@@ -204,11 +204,13 @@ FAULTS: Mapping[str, Fault] = {
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
     "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
     "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, AFTER + 3),
-    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, AFTER + 3, is_silent=True),
-    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, AFTER + 6, is_silent=True),
-    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, AFTER + 6, is_silent=True),
-    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, AFTER + 6, is_silent=True),
-    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, AFTER + 10, is_silent=True),
+    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
+    "source-and-leader-silent": Fault(
+        _source_and_leader_go_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True
+    ),
+    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True),
+    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True),
+    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, HOST_DOWN_AFTER + 10, has_short_wait=True),
     "empty-server": Fault(_source_returns_empty, Outcome.FAILOVER, AFTER + 6),
     "follower-silent": Fault(_follower_goes_silent, Outcome.UNNOTICED, 3),
     "rotation": Fault(_passwords_rotate, Outcome.UNNOTICED, 3),

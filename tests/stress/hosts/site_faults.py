@@ -10,12 +10,10 @@ from functools import partial
 
 from support.sites.router import Link
 
-from stress.hosts.faults import AFTER, STALLED_AFTER, Fault, Outcome
+from stress.hosts.faults import AFTER, HOST_DOWN_AFTER, STALLED_AFTER, Fault, Outcome
 from stress.hosts.machines import Host
 from stress.hosts.rounds import Round
 
-_SITE_LOSS_LIMIT = 9
-"""Seconds. Writes can return this soon only through ``host_down_after``."""
 _LENGTHS = (4, 4, 6, AFTER + 3)
 """The seconds for which a fault lasts that must cause no failover. All are longer than ``host_down_after``."""
 _FLAPS = 3
@@ -133,7 +131,8 @@ def _let_it_last(this: Round) -> None:
 
 
 def _loss_of_source_site(lose: _Loss, *, with_leader: bool) -> Fault:
-    return Fault(partial(_source_site_is_lost, lose, with_leader=with_leader), Outcome.FAILOVER, _SITE_LOSS_LIMIT)
+    inject = partial(_source_site_is_lost, lose, with_leader=with_leader)
+    return Fault(inject, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True)
 
 
 SITE_FAULTS: Mapping[str, Fault] = {
@@ -141,7 +140,7 @@ SITE_FAULTS: Mapping[str, Fault] = {
     "source-site-dark": _loss_of_source_site(_go_dark, with_leader=True),
     "source-site-off-leader-away": _loss_of_source_site(_lose_power, with_leader=False),
     "source-site-dark-leader-away": _loss_of_source_site(_go_dark, with_leader=False),
-    "source-site-one-way": Fault(_source_site_is_cut_one_way, Outcome.FAILOVER, AFTER + 6, is_silent=True),
+    "source-site-one-way": Fault(_source_site_is_cut_one_way, Outcome.FAILOVER, AFTER + 10),
     "source-site-flaps": Fault(_source_site_flaps, Outcome.EITHER, STALLED_AFTER),
     "candidate-site-lost": Fault(_candidate_site_is_lost, Outcome.SOURCE_STAYS, 6),
     "witness-site-lost": Fault(_witness_site_is_lost, Outcome.SOURCE_STAYS, 3),

@@ -22,6 +22,8 @@ from support.testbeds.long_runs import Report
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.faults import MAX_FUTILE_FAILOVERS
+from kingbus_node.store.metadata import Metadata
 from stress.hosts.databases import ADMINISTRATOR, DATA, INSTALL_CLIENT, MYSQL_HOME, Database
 from stress.hosts.image import debian_image, kingbus_layer
 from stress.hosts.layouts import APPS, NODES, ONE_SITE, SERVERS, Layout
@@ -185,6 +187,11 @@ class Testbed:
 
     def source(self) -> Database:
         return self.server(self._field("/v1/source/primary", "server"))
+
+    def is_on_probation(self) -> bool:
+        """Return whether two failovers came in a row, after which Kingbus waits longer or does not fail over."""
+        metadata = Metadata(json.loads(self._field("/v1/serving", "log"))["facts"])
+        return metadata.probation.failovers >= MAX_FUTILE_FAILOVERS
 
     def save_journals(self) -> None:
         for name, host in self.hosts.items():
