@@ -13,6 +13,7 @@ from support.sites.router import Link
 from stress.hosts.faults import AFTER, HOST_DOWN_AFTER, STALLED_AFTER, Fault, Outcome
 from stress.hosts.machines import Host
 from stress.hosts.rounds import Round
+from stress.hosts.testbed import SITES_PAGE, documented
 
 _LENGTHS = (4, 4, 6, AFTER + 3)
 """The seconds for which a fault lasts that must cause no failover. All are longer than ``host_down_after``."""
@@ -99,6 +100,11 @@ def _links_are_bad(this: Round) -> None:
     _let_it_last(this)
 
 
+def _source_moves_back(this: Round) -> None:
+    this.testbed.dba(documented(SITES_PAGE, "source promote").replace("db1:3306", this.candidate.name))
+    this.wait_failover()
+
+
 def _move_leader_at_random(this: Round) -> None:
     this.move_leader(this.rng.choice(this.testbed.servers).host.site)
 
@@ -146,6 +152,7 @@ SITE_FAULTS: Mapping[str, Fault] = {
     "witness-site-lost": Fault(_witness_site_is_lost, Outcome.SOURCE_STAYS, 3),
     "link-cut": Fault(_link_is_cut, Outcome.SOURCE_STAYS, 15),
     "link-one-way": Fault(_link_is_cut_one_way, Outcome.SOURCE_STAYS, 15),
-    "link-flaps": Fault(_link_flaps, Outcome.SOURCE_STAYS, 15),
+    "link-flaps": Fault(_link_flaps, Outcome.SOURCE_STAYS, 20),
     "bad-links": Fault(_links_are_bad, Outcome.UNNOTICED, 6),
+    "way-back": Fault(_source_moves_back, Outcome.FAILOVER, 6),
 }

@@ -30,7 +30,7 @@ from stress.hosts.layouts import APPS, NODES, ONE_SITE, SERVERS, Layout
 from stress.hosts.machines import Disk, Host
 from stress.hosts.networks import Network, connect_observer, connect_sites
 
-_SITES_PAGE = "docs/tasks/survive-the-loss-of-a-site.md"
+SITES_PAGE = "docs/tasks/survive-the-loss-of-a-site.md"
 _WORK_LEFT = 3
 """The exit code of a command that has printed lines for my.cnf."""
 _OPTION_LINES = re.compile(r"my\.cnf on (\S+), and restart it:\n((?: {4}.*\n)+)")
@@ -110,9 +110,9 @@ class Testbed:
             self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover automatic --rejoin rewind")
             self.dba("\n".join(others))
         else:
-            self.log(f"following {_SITES_PAGE}")
-            self.dba_with_restarts(documented(_SITES_PAGE, "kingbus source prepare"))
-            self.dba(documented(_SITES_PAGE, "kingbus setup"))
+            self.log(f"following {SITES_PAGE}")
+            self.dba_with_restarts(documented(SITES_PAGE, "kingbus source prepare"))
+            self.dba(documented(SITES_PAGE, "kingbus setup"))
         hook = documented("docs/tasks/stop-a-database-server.md", "--print hook")
         for server in self.servers:
             server.host.run(hook.replace("mysql.service", server.unit))
