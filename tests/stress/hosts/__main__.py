@@ -85,6 +85,7 @@ def _play(this: Round, name: str, results: Results) -> None:
     if testbed.layout is ONE_SITE:
         this.application.write_directly(this.source, ended)
     else:
+        this.wait_zone_tolerance()
         for server in testbed.servers:
             this.application.write_directly(server, ended, reconnect=True)
     fault.inject(this)

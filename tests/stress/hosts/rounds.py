@@ -99,6 +99,14 @@ class Round:
         (replica,) = (server for server in self.testbed.servers if server is not source)
         self.wait(lambda: committed <= rows(replica) <= rows(source), f"the source's rows on {replica.name}", 0.5)
 
+    def wait_zone_tolerance(self) -> None:
+        """Wait until status says that the cluster survives the loss of any zone."""
+
+        def placement() -> dict[str, object]:
+            return (self.testbed.ask(self.testbed.leader(), "/v1/status") or {}).get("placement") or {}
+
+        wait_until(lambda: placement().get("survives") == "zone", _PATIENCE, "zone tolerance", found=placement)
+
     def check_status(self) -> Iterator[str]:
         """Yield what is wrong, if a node was healthy long after the last commit."""
         answers = healthy_without_commits(self.monitor.since(self.began), self.application.times)
