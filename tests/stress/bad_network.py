@@ -75,16 +75,20 @@ class BadNetwork:
 
     def cause_outages(self, longest: float, stopping: threading.Event) -> None:
         """Cut something off every few seconds until `stopping`. Half of the outages last the full `longest` seconds."""
-        source_ports = {self._source.port, self._testbed.proxy(self._source).port}
         while not stopping.wait(longest + self._rng.uniform(*_SECONDS_BETWEEN_OUTAGES)):
             seconds = self._rng.choice([longest, self._rng.uniform(longest / 10, longest)])
-            nodes = self._testbed.cluster.nodes
             what = self._rng.choice(["the whole network", "the source's host", "a node"])
             if what == "the whole network":
                 _drop_for(seconds, "dark_protocols", ["tcp"])
+            elif what == "a node":
+                _drop_for(seconds, "dark_ports", _ports(self._rng.choice(self._testbed.cluster.nodes)))
             else:
-                _drop_for(seconds, "dark_ports", _ports(self._rng.choice(nodes)) if what == "a node" else source_ports)
+                self.cut_off_source(seconds)
             self.outages[what] += 1
+
+    def cut_off_source(self, seconds: float) -> None:
+        """Begin an outage of the source's host, and return at once."""
+        _drop_for(seconds, "dark_ports", [self._source.port, self._testbed.proxy(self._source).port])
 
     def close(self) -> None:
         _nft("delete table ip bad_network")

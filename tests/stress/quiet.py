@@ -24,12 +24,14 @@ from support.nodes.processes import NodeProcess
 from support.testbeds.chain import SOURCE
 from support.testbeds.long_runs import progress_printer, temporary_pool
 
+from kingbus_node.api.failover import LastFailover
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Failover
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from stress.bad_network import BadNetwork, busy_processes, enter_own_network
 from stress.harmless_stalls import HarmlessStalls
@@ -93,6 +95,22 @@ def _protection(testbed: FailoverEnv) -> str:
     if "protected" not in view:
         return "no leader answered"
     return re.sub(r"[0-9a-f-]*\d[0-9a-f.:-]*", "N", next(iter(view["protected"]["reasons"]), "protected"))
+
+
+def _prove_short_wait(testbed: FailoverEnv, source: Server) -> None:
+    """Cut the source's host off for good. Without a failover for that reason, the run would have proved nothing."""
+    testbed.wait_protected()
+    with closing(BadNetwork(testbed, source, loss_percent=0)) as network:
+        network.cut_off_source(3600)
+        testbed.wait_source(other_than=source)
+        leader = testbed.cluster.wait_leader()
+        failover = wait_until(lambda: _failover_from(leader, testbed.name(source)), 60, "the record of the failover")
+    assert "has sent no packet" in failover.reason, f"host_down_after was not in force: {failover}"
+
+
+def _failover_from(node: NodeProcess, server: str) -> LastFailover | None:
+    failover = node.local_status().last_failover
+    return failover if failover is not None and failover.former == server else None
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -190,6 +208,9 @@ def main() -> None:
         wait_caught_up(source, former)
         assert [server.value(f"SELECT COUNT(*) FROM {TABLE}") for server in (source, former)] == [commits, commits]
         log(f"no client saw an error in {commits} commits, the source stayed, and no server was suspected")
+        if args.is_network_bad:
+            _prove_short_wait(testbed, source)
+            log("a final, longer outage of the source's host was noticed by host_down_after, and caused a failover")
 
 
 if __name__ == "__main__":
