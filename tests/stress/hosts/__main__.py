@@ -120,6 +120,9 @@ def _run_rounds(testbed: Testbed, args: argparse.Namespace, results: Results) ->
             testbed.log(f"round {number} at {time.strftime('%T')}: {name} ({roles})")
             _play(this, name, results)
         testbed.log(f"none of {len(application.committed)} successful commits is missing, and there was no split brain")
+    for node in testbed.nodes:
+        if "Traceback (most recent call last)" in node.journal():
+            results.problems.append(f"FAILED: {node.name} has logged a traceback")
 
 
 def _parse_arguments() -> argparse.Namespace:
