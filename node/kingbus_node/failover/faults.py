@@ -280,7 +280,7 @@ def automatic_target(seen: Observation) -> Address | None:
         }
         raise refusals[obstacle]
     if _host_down(seen) is not None:
-        return choose(seen, [at for at in seen.promotable() if _has_answered_in_silence(seen, at)])
+        return choose(seen, (at for at in seen.promotable() if _has_answered_in_silence(seen, at)))
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
         needs_probe = fault.kind is Kind.DOWN and not fault.is_seen_down and candidates_can_probe(seen)
         if (outage := seen.outage) is None or (needs_probe and outage.candidate_reaches is None):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from kingbus_node.config.values import parse_groups
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
@@ -83,8 +84,9 @@ def _set_zone(document: Document, server: Address, zone: str) -> None:
         document["placement"] = (document.get("placement") or {}) | {"zones": zones}
 
 
-def _groups(document: Document, kind: str) -> Document:
-    return (document.get("placement") or {}).get(kind) or {}
+def _groups(document: Document, kind: str) -> dict[str, list[str]]:
+    groups = parse_groups((document.get("placement") or {}).get(kind))
+    return {group: list(members) for group, members in groups.items()}
 
 
 def _leave_group(document: Document, kind: str, entry: str) -> None:
