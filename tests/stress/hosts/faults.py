@@ -202,7 +202,7 @@ FAULTS: Mapping[str, Fault] = {
     "tablespace-full": Fault(_tablespace_fills, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
     "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, AFTER + 6),
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
-    "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, STALLED_AFTER + 6),
+    "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True),
     "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, AFTER + 3),
     "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
     "source-and-leader-silent": Fault(
