@@ -11,6 +11,7 @@ spec:
     failover:
       mode: Automatic
       crashedAfter: 1s  # a source that hangs or is shut down gets the default of `after`, 10s
+      hostDownAfter: 2.5s
       rejoin: Rewind
       candidates: [{host: mysql-1.mysql, port: 3306}]
       adminSecretRef: {name: orders-source-admin}

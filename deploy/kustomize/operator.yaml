@@ -116,6 +116,10 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create, list]
+  # For the zone of each pod's host. With watchNamespaces, the operator knows only the zones that pods have as labels.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
 ---
 # Storage classes are cluster-scoped. The operator reads them to see whether volumes can be expanded.
 apiVersion: rbac.authorization.k8s.io/v1

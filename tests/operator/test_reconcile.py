@@ -817,7 +817,7 @@ def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) ->
                 await wait_allowed(pod, ("Service", namespace.name, "orders"))
                 assert await pod.get("Service", namespace.name, "orders") is not None
                 for kind in RESOURCES:
-                    if kind not in ("StorageClass", "PodMonitor", "PrometheusRule", "Certificate"):
+                    if kind not in ("Node", "StorageClass", "PodMonitor", "PrometheusRule", "Certificate"):
                         with pytest.raises(ApiError, match="orbidden"):
                             await pod.list(kind, namespace.name)
                 for kind, name in [part for part in OWNED_OBJECTS if part != ("Service", "orders")]:

@@ -59,10 +59,10 @@ def test_watch_namespaces_limits_rbac_to_namespaced_roles() -> None:
     assert {verb for _, _, verb in everywhere} == {"get"}
 
 
-def test_namespaced_role_has_same_rules_as_cluster_role() -> None:
+def test_namespaced_role_has_the_cluster_roles_rules_except_for_nodes() -> None:
     narrow = find(helm.template(CHART, *settings("watchNamespaces={shop}")), "Role", "kingbus-operator")
     wide = find(helm.template(CHART), "ClusterRole", "kingbus-operator")
-    assert narrow["rules"] == wide["rules"]
+    assert [*mappings(narrow["rules"]), {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}] == wide["rules"]
 
 
 def test_disabled_rbac_renders_no_roles_or_bindings() -> None:

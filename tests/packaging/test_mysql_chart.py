@@ -46,6 +46,22 @@ def test_short_wait_is_the_default_only_with_rewinds(chosen, rejoin, wait) -> No
     options = [f"--set=kingbus.spec.source.failover.{key}={value}" for key, value in chosen.items()]
     failover = find(helm.template(CHART, *options), "BinlogCluster", "kingbus")["spec"]["source"]["failover"]
     assert (failover["rejoin"], failover.get("crashedAfter")) == (rejoin, wait)
+    assert failover.get("hostDownAfter") == ("2.5s" if rejoin == "Rewind" else None)
+
+
+def test_servers_get_a_priority_or_manual_only_by_their_number() -> None:
+    objects = helm.template(CHART, "--set", "replicas=3,promotion.0.priority=10,promotion.2.manualOnly=true")
+    source = find(objects, "BinlogCluster", "kingbus")["spec"]["source"]
+    assert [*source["endpoints"], *source["failover"]["candidates"]] == [
+        {"host": "kingbus-mysql-0.kingbus-mysql", "port": 3306, "priority": 10},
+        {"host": "kingbus-mysql-1.kingbus-mysql", "port": 3306},
+        {"host": "kingbus-mysql-2.kingbus-mysql", "port": 3306, "manualOnly": True},
+    ]
+
+
+@pytest.mark.parametrize(("options", "spread"), [((), "Required"), (("--set", "spread=Preferred"), "Preferred")])
+def test_spread_covers_the_nodes(options, spread) -> None:
+    assert find(helm.template(CHART, *options), "BinlogCluster", "kingbus")["spec"]["spread"] == spread
 
 
 def test_my_cnf_restarts_the_pods_whatever_its_line_endings(tmp_path) -> None:

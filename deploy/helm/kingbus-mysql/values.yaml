@@ -25,7 +25,13 @@ resources:
 myCnf: |
   innodb_buffer_pool_size = 1G
 
-# Required: no two servers share a host. Preferred: they may, if no other host has room.
+# The priority and manualOnly of servers, by the number of their pod. For example:
+#   "1": {priority: 10}
+#   "2": {manualOnly: true}
+promotion: {}
+
+# Required: no two servers share a host, and no two Kingbus nodes do. That needs three hosts, or more for more servers.
+# Preferred: they may, if no other host has room. With either value, they prefer different zones.
 spread: Required
 nodeSelector: {}
 tolerations: []

@@ -118,7 +118,8 @@ exampleCluster:
       credentialsSecretRef:
         name: orders-source
       # Applications then write to the Service orders-source, which `helm uninstall` deletes with the cluster.
-      # failover: {mode: Automatic, candidates: [{host: mysql-1.mysql}], rejoin: Rewind, crashedAfter: 1s}
+      # failover: {mode: Automatic, candidates: [{host: mysql-1.mysql}], rejoin: Rewind,
+      #            crashedAfter: 1s, hostDownAfter: 2.5s}
     access:
       # One key per user name, whose value is the password.
       usersSecretRef:

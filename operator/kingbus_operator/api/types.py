@@ -22,6 +22,8 @@ Json = dict[str, object]
 SIZE_PATTERN = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"
 DURATION_PATTERN = r"^([0-9]+(s|m|h|d|w))+$"
 SHORT_DURATION_PATTERN = r"^([0-9]+(ms|s|m|h|d|w))+$"
+FRACTIONAL_DURATION_PATTERN = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"
+"""A duration that both a node and CEL's ``duration`` can read."""
 NAME_PATTERN = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
 """A valid Kubernetes object name."""
 DNS_NAME_PATTERN = r"^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
@@ -64,6 +66,7 @@ GTID_PATTERN = (
 Size = Annotated[str, Field(pattern=SIZE_PATTERN, max_length=24)]
 Duration = Annotated[str, Field(pattern=DURATION_PATTERN, max_length=24)]
 ShortDuration = Annotated[str, Field(pattern=SHORT_DURATION_PATTERN, max_length=24)]
+FractionalDuration = Annotated[str, Field(pattern=FRACTIONAL_DURATION_PATTERN, max_length=24)]
 Name = Annotated[str, Field(min_length=1, max_length=253, pattern=NAME_PATTERN)]
 SecretKey = Annotated[str, Field(min_length=1, max_length=253, pattern=r"^[-._a-zA-Z0-9]+$")]
 PublicKey = Annotated[str, Field(max_length=4096, pattern=PUBLIC_KEY_PATTERN)]
@@ -195,6 +198,23 @@ class Endpoint(Model):
         min_length=1, max_length=253, pattern=HOST_PATTERN, description="Host name or IP address, without a port."
     )
     port: int = Field(default=3306, ge=1, le=65535, description="TCP port.")
+
+
+class Candidate(Endpoint):
+    """A server that is the source, or can become it."""
+
+    priority: int | None = Field(
+        default=None,
+        ge=-1000,
+        le=1000,
+        description="With failover: of the servers that are equally up to date, the one with the highest priority is "
+        "promoted. Default: 0. Images of earlier releases do not accept it.",
+    )
+    manual_only: bool | None = Field(
+        default=None,
+        description="With failover: promote this server only if `kingbus source promote` names it. Images of earlier "
+        "releases do not accept it.",
+    )
 
 
 class TlsMode(StrEnum):
@@ -365,6 +385,11 @@ class Failover(Model):
             "stalledAfter",
         ),
         Rule(
+            "!has(self.hostDownAfter) || duration(self.hostDownAfter) >= duration('2s')",
+            "source.failover.hostDownAfter must be at least 2s",
+            "hostDownAfter",
+        ),
+        Rule(
             "!has(self.maxReadLag) || self.maxReadLag.matches('[1-9]')",
             "source.failover.maxReadLag must be at least 1s",
             "maxReadLag",
@@ -384,7 +409,7 @@ class Failover(Model):
         description="Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail over when "
         "the source is unreachable or its commits stand still.",
     )
-    candidates: list[Endpoint] = Field(
+    candidates: list[Candidate] = Field(
         default_factory=list,
         max_length=15,
         description="Servers that can be promoted to source. They replicate from this cluster. Changes restart only "
@@ -419,6 +444,11 @@ class Failover(Model):
         default=None,
         description="How long to wait instead if the source's process has crashed, such as 1s or 500ms. Default: the "
         "value of after. Images of earlier releases do not accept it.",
+    )
+    host_down_after: FractionalDuration | None = Field(
+        default=None,
+        description="How long to wait instead if the source's host sends no packet at all, such as 2.5s: at least 2s. "
+        "Default: only after and stalledAfter apply. It takes effect once no pod runs an earlier release.",
     )
     stalled_after: Duration | None = Field(
         default=None,
@@ -535,7 +565,7 @@ class Source(Model):
         ),
     )
 
-    endpoints: list[Endpoint] = Field(
+    endpoints: list[Candidate] = Field(
         max_length=16,
         description="Addresses of the source, tried in order. After a change, the cluster switches only if the new "
         "source has every transaction that the cluster has. With failover, a change never moves the source, and the "
@@ -1321,6 +1351,13 @@ class Updates(Model):
     )
 
 
+class Spread(StrEnum):
+    """Whether the pods must run on different hosts."""
+
+    PREFERRED = "Preferred"
+    REQUIRED = "Required"
+
+
 class Spec(Model):
     """The desired state of a BinlogCluster."""
 
@@ -1409,6 +1446,11 @@ class Spec(Model):
         "no limits.",
     )
     node_selector: Strings | None = Field(default=None, description="Labels of the nodes that pods may run on.")
+    spread: Spread | None = Field(
+        default=None,
+        description="Required: no two pods share a host, and a pod waits until it has its own. In an existing "
+        "cluster, that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no pod.",
+    )
     affinity: Affinity | None = Field(
         default=None, description="Affinity of the pods; by default they prefer different nodes."
     )

@@ -96,6 +96,7 @@ class Inputs:
     read_name_taken: bool = False  # whether another application has a Service or EndpointSlice ``<name>-read``
     read_token: str = field(default="", repr=False)  # an empty one grants nothing
     read_token_name_taken: bool = False  # whether another application has a Secret ``<name>-read-token``
+    one_pod_per_host: bool = False  # whether ``spread: Required`` is in effect
 
     @property
     def names(self) -> Names:

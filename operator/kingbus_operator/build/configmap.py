@@ -210,8 +210,12 @@ def _source(inputs: Inputs) -> Json:
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],
             "after": source.failover.after,
         }
+        promotable = (*source.endpoints, *source.failover.candidates)
         optional: Json = {  # older nodes reject these keys
+            "priorities": {address(one): one.priority for one in promotable if one.priority is not None} or None,
+            "manual_only": [address(one) for one in promotable if one.manual_only] or None,
             "crashed_after": source.failover.crashed_after,
+            "host_down_after": source.failover.host_down_after,
             "stalled_after": source.failover.stalled_after,
             "read_replicas": [address(endpoint) for endpoint in source.failover.read_replicas or ()] or None,
             "max_read_lag": source.failover.max_read_lag,

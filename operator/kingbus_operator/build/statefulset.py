@@ -57,6 +57,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "updates": True,
     "operator_class": True,
     "paused": True,
+    "spread": True,
     "source": {
         **dict.fromkeys(("endpoints", "flavor", "server_id", "semi_sync", "compression", "start", "public_keys"), True),
         "failover": {"revision", "auto_fill", "keep_keys"},
@@ -66,6 +67,15 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "archive": {"backups"},
     "bootstrap": {"continue_archive"},
 }
+_ONE_POD_PER_HOST: Final[Json] = {
+    "topologyKey": "kubernetes.io/hostname",
+    "whenUnsatisfiable": "DoNotSchedule",
+    "maxSkew": 1,
+    "minDomains": 7,  # the most pods of a cluster. With fewer hosts than this, maxSkew is the limit for each host
+}
+"""The constraint for ``spread: Required``. With an anti-affinity, running pods would go on repelling new ones after a
+change to Preferred, and could not be restarted while the quorum needs them.
+"""
 _MERGE_KEYS = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpreadConstraints": "topologyKey"}
 
 
@@ -105,6 +115,7 @@ def pod_template(inputs: Inputs) -> Json:
 
     The digest excludes the release, the cluster id and the cluster label. The operator adds the label to existing pods.
     A pod that lacks the id is restarted if its volume belongs to another cluster, which the pod might otherwise lead.
+    The digest also excludes ``spread``, which does not concern a pod that has a host.
     """
     given, annotations, _, extra = parts = _template_parts(inputs)
     digests = {
@@ -133,7 +144,7 @@ def _template_parts(inputs: Inputs) -> tuple[dict[str, str], dict[str, str], Jso
     given = {**(spec.pod_labels or {}), **labels(inputs.cluster.name)}
     added = spec.pod_template
     extra = {} if added is None else added.model_dump(by_alias=True, exclude_none=True)
-    return given, annotations, _pod(replace(inputs, cluster_id="")), extra
+    return given, annotations, _pod(replace(inputs, cluster_id="", one_pod_per_host=False)), extra
 
 
 def _without_reloaded(inputs: Inputs) -> Inputs:
@@ -186,6 +197,12 @@ def template_version(template: Json) -> str:
     metadata = template["metadata"]
     assert isinstance(metadata, dict)
     return str(metadata["annotations"][TEMPLATE_ANNOTATION])
+
+
+def needs_own_host(pod_spec: object) -> bool:
+    """Return whether the spec of a pod, or of a pod template, has the constraint for ``spread: Required``."""
+    constraints = pod_spec.get("topologySpreadConstraints") if isinstance(pod_spec, dict) else None
+    return any(constraint.items() >= _ONE_POD_PER_HOST.items() for constraint in constraints or ())
 
 
 def image_of(inputs: Inputs) -> str:
@@ -388,5 +405,12 @@ def _topology_spread(inputs: Inputs) -> list[Json] | None:
     given = inputs.cluster.spec.topology_spread_constraints
     if given is None:
         zone: Json = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
-        return [zone | pods]
-    return [pods | constraint for constraint in given]
+        constraints = [zone | pods]
+    else:
+        constraints = [pods | constraint for constraint in given]
+    if not inputs.one_pod_per_host:
+        return constraints
+    # The API server refuses two constraints with the same values of these fields.
+    keys = "topologyKey", "whenUnsatisfiable"
+    others = [one for one in constraints if any(one.get(key) != _ONE_POD_PER_HOST[key] for key in keys)]
+    return [*others, _ONE_POD_PER_HOST | pods]

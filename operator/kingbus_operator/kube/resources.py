@@ -16,6 +16,7 @@ RESOURCES = {
     "Job": "batch/v1/jobs",
     "Lease": "coordination.k8s.io/v1/leases",
     "NetworkPolicy": "networking.k8s.io/v1/networkpolicies",
+    "Node": "v1/nodes",
     "PersistentVolumeClaim": "v1/persistentvolumeclaims",
     "Pod": "v1/pods",
     "PodDisruptionBudget": "policy/v1/poddisruptionbudgets",

@@ -198,6 +198,8 @@ class PodView:
     has_run: bool = True  # whether its container has ever run
     started: bool = False  # whether it has passed its startup probe
     unready_seconds: float = 0.0
+    host: str = ""  # the Kubernetes node that it runs on; empty until it is scheduled, and once it has ended
+    waits_for_own_host: bool = False  # whether it cannot be scheduled, and may not share a host with another pod
     node: NodeView | None = None
     """Its node's status; None if it does not respond, or belongs to a deleted StatefulSet."""
 
@@ -318,6 +320,12 @@ def dig_list(body: object, *path: str | int) -> list[Any]:
 
 def pod_annotation(statefulset: Json | None, annotation: str) -> object:
     return dig(statefulset, "spec", "template", "metadata", "annotations", annotation)
+
+
+def host_of(pod: Json) -> str:
+    """Return the Kubernetes node of a pod, or '' if it is not scheduled yet or has ended."""
+    has_ended = dig(pod, "status", "phase") in ("Failed", "Succeeded")
+    return "" if has_ended else str(dig(pod, "spec", "nodeName") or "")
 
 
 def ordinal_in(name: str, prefix: str) -> int | None:

@@ -55,6 +55,7 @@ from kingbus_operator.planning.actions import (
 from kingbus_operator.planning.bootstrap import archive_problems, mark_volumes, volume_problems
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
+from kingbus_operator.planning.host_down_wait import without_unknown_wait
 from kingbus_operator.planning.observed import (
     ClaimView,
     Desired,
@@ -70,6 +71,7 @@ from kingbus_operator.planning.reads import empty_stale_read_service, read_name_
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
 from kingbus_operator.planning.sizing import pods_wanted, target_size
+from kingbus_operator.planning.spread import keeps_one_pod_per_host
 from kingbus_operator.planning.steps import due_steps
 from kingbus_operator.planning.unlisted_source import is_handing_over, unlisted_source, unlisted_source_problem
 from kingbus_operator.planning.updates import current_release, delay_reason, has_template, with_live_template
@@ -280,7 +282,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
     live = _live_configuration(desired, observed)
     size = dig(observed.statefulset, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage")
     return Inputs(
-        cluster=desired.cluster,
+        cluster=without_unknown_wait(desired.cluster, observed, live),
         image=desired.image,
         replicas=pods,
         certificates=desired.certificates,
@@ -300,6 +302,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         read_name_taken=_is_read_name_taken(desired, observed),
         read_token=desired.read_token,
         read_token_name_taken=_is_read_token_name_taken(desired, observed),
+        one_pod_per_host=keeps_one_pod_per_host(desired.cluster.spec, observed),
     )
 
 

@@ -360,13 +360,20 @@ def _source_condition(observed: Observed, view: Quorum | None) -> Condition:
 
 def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[Problem]:
     found = [*observed.problems]
-    found += [Problem("PodStuck", f"pod {pod.name}", cause=pod.stuck) for pod in observed.pods if pod.stuck is not None]
+    found += [_stuck_pod_problem(pod) for pod in observed.pods if pod.stuck is not None]
     found += [_overdue_pod_problem(pod) for pod in observed.pods if pod.overdue]
     found += [_lost_volume_problem(claim, observed) for claim in observed.claims if claim.lost]
     found += _suspension_problems(observed)
     if view is not None and view.node.source.state == "refused":
         found.append(Problem("SourceRefused", view.node.source.error or "the source was refused"))
     return [*found, *plan.problems]
+
+
+def _stuck_pod_problem(pod: PodView) -> Problem:
+    if not pod.waits_for_own_host:
+        return Problem("PodStuck", f"pod {pod.name}", cause=pod.stuck)
+    summary = f"pod {pod.name} waits for a host that has no other node of this cluster, because spread is Required"
+    return Problem("PodStuck", summary, cause=pod.stuck, advice="Add or uncordon a host, or set spread to Preferred")
 
 
 def _overdue_pod_problem(pod: PodView) -> Problem:

@@ -35,6 +35,7 @@ from kingbus_operator.planning.observed import (
 from kingbus_operator.planning.quorum import Quorum
 from kingbus_operator.planning.reloads import reloading_pods
 from kingbus_operator.planning.sizing import member_ordinal, target_size
+from kingbus_operator.planning.spread import waits_needlessly
 from kingbus_operator.planning.updates import has_template
 from kingbus_operator.planning.volume_ownership import (
     doomed_volumes,
@@ -100,7 +101,9 @@ def _outdated_pods(observed: Observed, statefulset: Json, doomed: set[str], *, d
     return [
         pod
         for pod in observed.pods
-        if observed.restart_requested(pod) or not has_template(pod, observed, statefulset, deferred=deferred)
+        if observed.restart_requested(pod)
+        or waits_needlessly(pod, statefulset)
+        or not has_template(pod, observed, statefulset, deferred=deferred)
         if not pod.terminating and pod.name not in doomed
     ]
 

@@ -27,6 +27,7 @@ from kingbus_operator.planning.observed import (
     dig_list,
     pod_annotation,
 )
+from kingbus_operator.planning.spread import has_one_pod_per_host
 
 APPROVED_ANNOTATION = "kingbus.io/approved-update"
 """On a BinlogCluster: the release that its pods may be updated to immediately."""
@@ -80,7 +81,8 @@ def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json
     mounts = container_field(dig(live, "spec", "containers"), "volumeMounts")
     # false if the template was overwritten
     intact = any(dig(c, "name") == "data" for c in dig_list(mounts))
-    if _spec_digest(live) != _spec_digest(wanted) or not isinstance(live, dict) or not intact:
+    has_spread = has_one_pod_per_host(observed.statefulset) == has_one_pod_per_host(manifest)
+    if _spec_digest(live) != _spec_digest(wanted) or not has_spread or not isinstance(live, dict) or not intact:
         return manifest
     containers = dig_list(live, "spec", "containers")
     image = container_field(dig(wanted, "spec", "containers"), "image")

@@ -33,6 +33,7 @@ from kingbus_operator.build.common import (
     selector,
 )
 from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS
+from kingbus_operator.build.statefulset import needs_own_host
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.kube.resources import OPTIONAL
@@ -46,6 +47,7 @@ from kingbus_operator.planning.observed import (
     container_field,
     dig,
     dig_list,
+    host_of,
     ordinal_in,
 )
 from kingbus_operator.shell.jobs import read_job, stalled_backup_jobs
@@ -269,6 +271,8 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         env_cluster=_env_cluster(container_field(dig(body, "spec", "containers"), "env")),
         stuck=_stuck_reason(body, by_type),
         has_run=_has_run(body),
+        host=host_of(body),
+        waits_for_own_host=_is_unschedulable(by_type) and needs_own_host(dig(body, "spec")),
         started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
         unready_seconds=0.0
         if is_ready or since is None
@@ -279,13 +283,17 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
 def _stuck_reason(body: Json, conditions: Mapping[object, object]) -> str | None:
     if dig(body, "status", "phase") == "Failed":
         return f"it failed: {dig(body, 'status', 'reason') or dig(body, 'status', 'message') or 'no reason given'}"
-    if dig(conditions.get("PodScheduled"), "reason") == "Unschedulable":
+    if _is_unschedulable(conditions):
         return f"it cannot be scheduled: {dig(conditions.get('PodScheduled'), 'message')}"
     state = container_field(dig(body, "status", "containerStatuses"), "state")
     reason = dig(state, "waiting", "reason")
     if reason in _STUCK:
         return f"{reason}: {dig(state, 'waiting', 'message') or 'no message'}"
     return None
+
+
+def _is_unschedulable(conditions: Mapping[object, object]) -> bool:
+    return dig(conditions.get("PodScheduled"), "reason") == "Unschedulable"
 
 
 def _has_run(body: Json) -> bool:

@@ -51,6 +51,8 @@ INVALID_CREATES: list[tuple[str, object, str]] = [
     ("spec.source.failover", {"maxReadLag": "0s"}, "maxReadLag must be at least 1s"),
     ("spec.source.failover", {"stalledAfter": "0m4s"}, "stalledAfter must be at least 5s"),
     ("spec.source.failover", {"crashedAfter": "soon"}, "crashedAfter"),
+    ("spec.source.failover", {"hostDownAfter": "1.9s"}, "hostDownAfter must be at least 2s"),
+    ("spec.source.failover", {"candidates": [{"host": "db2", "priority": 1001}]}, "priority"),
     ("spec.replicas", 2, "replicas must be 1, 3, 5 or 7"),
     ("spec.replicas", 9, "replicas must be 1, 3, 5 or 7"),
     ("spec.replicas", 0, "replicas must be 1, 3, 5 or 7"),

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from support.kube.fake_raft import Disk, FakeRaft, FakeRafts, RefusedError
 
+from kingbus_node import __version__
 from kingbus_operator.api.types import Cluster, Json, Spec
 from kingbus_operator.build.common import (
     CLUSTER_LABEL,
@@ -62,6 +63,7 @@ from kingbus_operator.planning.observed import (
 )
 from kingbus_operator.planning.plan import Plan, plan
 from kingbus_operator.planning.quorum import quorum
+from kingbus_operator.planning.spread import has_one_pod_per_host
 from kingbus_operator.planning.volume_ownership import is_successor, own_cluster
 
 NAME = "orders"
@@ -113,6 +115,8 @@ class Pod:
     restarted_at: str | None = None
     config: ConfigView | None = None
     """The file that its node has loaded, if it can reload."""
+    host: str = ""
+    needs_own_host: bool = False
 
 
 @dataclass(slots=True)
@@ -165,6 +169,10 @@ class Model:
     """Templates whose pods receive nothing from the source when they lead, as with a wrong password."""
     reloads: bool = False
     """Whether the nodes reload their file, unlike those of earlier releases."""
+    versions: dict[int, str] = field(default_factory=dict)
+    """The versions of the nodes that run another release, by ordinal."""
+    hosts: tuple[str, ...] = ("host-a",)
+    """The hosts on which pods are scheduled."""
     history: list[Action] = field(default_factory=list)
     _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
@@ -207,6 +215,7 @@ class Model:
 
     def _pod_view(self, ordinal: int) -> PodView:
         pod, pod_name = self.pods[ordinal], name(ordinal)
+        is_unschedulable = (ordinal in self.unschedulable or not pod.host) and not pod.alive
         return PodView(
             name=pod_name,
             ordinal=ordinal,
@@ -221,7 +230,9 @@ class Model:
             role_label=pod.label,
             cluster_label=pod.cluster_label,
             env_cluster=pod.cluster,
-            stuck="it cannot be scheduled" if ordinal in self.unschedulable and not pod.alive else None,
+            stuck="it cannot be scheduled" if is_unschedulable else None,
+            host=pod.host,
+            waits_for_own_host=pod.needs_own_host and not pod.host,
             has_run=pod.has_run or pod.alive,
             unready_seconds=pod.unready,
             node=self._node_view(ordinal) if pod.alive else None,
@@ -230,7 +241,8 @@ class Model:
     def _node_view(self, ordinal: int) -> NodeView:
         source = SourceView("db:3306", "connected", configured=self.endpoints, settings=dict(self.settings))
         view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
-        return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config)
+        version = self.versions.get(ordinal, __version__)
+        return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config, version=version)
 
     def _reachable(self) -> Mapping[str, Disk]:
         alive = {name(ordinal): self.claims[ordinal].incarnation for ordinal, pod in self.pods.items() if pod.alive}
@@ -436,10 +448,19 @@ class Model:
                 pod = Pod(f"pod-{next(self._numbers)}", template, release, cluster, asked, cluster_label=cluster_label)
                 pod.restart_digest = str(pod_annotation(live, RESTART_ANNOTATION))
                 pod.restarted_at = pod_annotation(live, RESTARTED_ANNOTATION)
+                pod.needs_own_host = has_one_pod_per_host(live)
                 self.refresh(pod)
                 self.pods[ordinal] = pod
         for ordinal in [o for o in self.pods if o >= self.replicas]:
             self.stop(ordinal)
+        for pod in self.pods.values():
+            pod.host = pod.host or self._host_for(pod)
+
+    def _host_for(self, pod: Pod) -> str:
+        """Return the host with the fewest pods, or '' if the pod may not run there."""
+        taken = [other.host for other in self.pods.values()]
+        host = min(self.hosts, key=taken.count)
+        return "" if pod.needs_own_host and host in taken else host
 
     def refresh(self, pod: Pod) -> None:
         """Give a pod the ConfigMap's current file."""
@@ -453,7 +474,7 @@ class Model:
         if pod is None:
             return
         if not pod.alive:
-            pod.alive = not self.claims[ordinal].lost and ordinal not in self.unschedulable
+            pod.alive = not self.claims[ordinal].lost and ordinal not in self.unschedulable and bool(pod.host)
         else:
             raft = self.rafts.cluster_of(self.claims[ordinal].incarnation)
             serves = raft is not None and name(ordinal) in self.rafts.live_members(raft) and raft.commit_index > 0

@@ -40,6 +40,7 @@ def changed(after, before=None, *, reloads=True):
         (ADDED, False, 3),
         (source(mode="Automatic", after="5s", stalledAfter="1m", rejoin="Rewind"), True, 0),
         (source(crashedAfter="1s"), True, 0),
+        (source(candidates=[{"host": "db2", "priority": 1, "manualOnly": True}]), True, 0),
         (source(candidates=[], revision=1), True, 0),
         (source(revision=1), False, 0),
         (source(adminSecretRef={"name": "admin"}), True, 3),
@@ -113,6 +114,48 @@ def test_optional_wait_is_in_the_file_only_if_set(field, key, value):
     assert key not in plain
     assert given == plain | {key: value}
     assert not needs_restart(f"source.failover.{key}")
+
+
+def test_priorities_and_manual_only_are_in_the_file_only_if_set():
+    first = {"endpoints": [{"host": "db", "priority": 5, "manualOnly": False}]}
+    plain, given = (
+        node_config(inputs(source=section))["source"]["failover"]
+        for section in (source(), source(others=first, candidates=[{"host": "db2", "manualOnly": True}]))
+    )
+    assert not plain.keys() & {"priorities", "manual_only"}
+    assert given == plain | {"priorities": {"db:3306": 5}, "manual_only": ["db2:3306"]}
+
+
+def has_host_down_wait(world):
+    return "host_down_after: 2.5s" in world.objects["ConfigMap", "orders-config"]["data"]["kingbus.yaml"]
+
+
+def test_host_down_wait_is_kept_from_nodes_of_an_earlier_release():
+    world = changed(source(hostDownAfter="2.5s"))
+    world.versions = {0: "0.5.0"}
+    world.settle()
+    assert not has_host_down_wait(world)
+
+    world.crash(0)
+    world.reconcile()
+    assert not has_host_down_wait(world)
+
+    world.versions = {}
+    world.settle()
+    assert (has_host_down_wait(world), world.actions(RestartPod)) == (True, [])
+
+    world.crash(0)
+    world.reconcile()
+    assert has_host_down_wait(world)
+
+
+@pytest.mark.parametrize(("pinned", "has_wait"), [(None, True), ("kingbus:0.5.0", False)])
+def test_new_cluster_starts_with_the_host_down_wait_unless_it_names_an_image(pinned, has_wait):
+    wanted = desired()
+    given = spec(image=pinned, source=source(hostDownAfter="2.5s"))
+    world = Model(replace(wanted, cluster=replace(wanted.cluster, spec=given)))
+    world.reconcile()
+    assert has_host_down_wait(world) is has_wait
 
 
 def test_nodes_reload_the_keys_that_restart_no_pod_and_report_their_file():

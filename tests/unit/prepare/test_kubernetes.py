@@ -32,13 +32,14 @@ SECRETS = {
     "tls": {"ca.pem": b"the CA", "tls.crt": b"the server's", "tls.key": b"the server's"},
 }
 SOURCE = {
-    "endpoints": [{"host": "fd00::1", "port": 3307}],
+    "endpoints": [{"host": "fd00::1", "port": 3307, "priority": -1}],
     "credentialsSecretRef": {"name": "moco", "username": "reader", "passwordKey": "REPL_PASSWORD"},
     "tls": {"mode": "VerifyIdentity", "secretRef": {"name": "tls", "caKey": "ca.pem"}},
     "failover": {
         "mode": "Automatic",
         "crashedAfter": "1s500ms",
-        "candidates": [{"host": "db2", "port": 3306}],
+        "hostDownAfter": "2.5s",
+        "candidates": [{"host": "db2", "port": 3306, "manualOnly": True}],
         "adminSecretRef": {"name": "moco", "usernameKey": "ADMIN", "passwordKey": "ADMIN_PASSWORD"},
     },
 }
@@ -60,8 +61,27 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
     assert (read_user(settings), settings.tls.mode, settings.tls.cert) == ("reader", "verify-identity", None)
     named = settings.password_file, settings.failover.admin_user_file, settings.failover.admin_password_file
     assert [*map(files.read, (*named, settings.tls.ca))] == [b"reading", b"boss", b"managing", b"the CA"]
-    assert settings.failover.crashed_after == 1.5
+    assert (settings.failover.crashed_after, settings.failover.host_down_after) == (1.5, 2.5)
+    first, second = settings.servers
+    assert (settings.failover.priorities, settings.failover.manual_only) == ({first: -1}, (second,))
     assert kubernetes.changed_source(CLUSTER, files, read_secret) == SOURCE
+
+
+def test_priorities_manual_only_and_the_host_down_wait_reach_the_spec(tmp_path):
+    for name, content in kubernetes.files_of(CLUSTER, read_secret, (10, 11))[0].items():
+        write_private(tmp_path / name, content)
+    files = ClusterFiles(tmp_path)
+    files.change_source(lambda source: source["failover"].update(priorities={"db2": 7}))
+    account = SimpleNamespace(user="kingbus", password=b"secret")
+
+    changed = kubernetes.changed_source(CLUSTER, files, read_secret)
+    kubernetes.add_manifests(files, "orders", account, account)
+
+    new = yaml.safe_load(files.changes[files.directory / "kubernetes/binlogcluster.yaml"])["spec"]["source"]
+    for source in (changed, new):
+        assert source["endpoints"] == [{"host": "fd00::1", "port": 3307}]
+        assert source["failover"]["candidates"] == [{"host": "db2", "port": 3306, "priority": 7, "manualOnly": True}]
+    assert (changed["failover"]["revision"], new["failover"]["hostDownAfter"]) == (1, "2500ms")
 
 
 @pytest.mark.parametrize(("configured", "field"), [(None, None), (1, "1s"), ("0.25s", "250ms"), ("2min", "120s")])

@@ -12,6 +12,12 @@
 {{ $name }}-{{ last . }}.{{ $name }}
 {{- end -}}
 
+{{/* The entry of a server in the BinlogCluster, in JSON. The argument is that of mysql.host. */}}
+{{- define "mysql.server" -}}
+{{- $promotion := get ((first .).Values.promotion | default dict) (toString (last .)) | default dict -}}
+{{ merge (dict "host" (include "mysql.host" .) "port" 3306) $promotion | toJson }}
+{{- end -}}
+
 {{- define "mysql.selector" -}}
 app.kubernetes.io/name: kingbus-mysql
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

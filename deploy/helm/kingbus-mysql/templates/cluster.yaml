@@ -3,21 +3,22 @@
 {{- $root := dict "name" $secrets.root "username" "root" "passwordKey" "password" }}
 source:
   # This is only the first source. After a failover, the cluster decides which of the listed servers it is.
-  endpoints: [{host: {{ include "mysql.host" (list . 0) }}, port: 3306}]
+  endpoints: [{{ include "mysql.server" (list . 0) }}]
   credentialsSecretRef: {name: {{ quote $secrets.source }}, username: kingbus, passwordKey: password}
   tls:
     mode: VerifyIdentity
     secretRef: {name: {{ quote $secrets.tls }}, caKey: ca.crt}
   failover:
     mode: Automatic
-    # The short wait replaces even a source that restarts at once, which may then need a rewind.
+    # The short waits replace even a source that is back at once, which may then need a rewind.
     {{- if eq (dig "source" "failover" "rejoin" "Rewind" (.Values.kingbus.spec | default dict)) "Rewind" }}
     crashedAfter: 1s
+    hostDownAfter: 2.5s
     {{- end }}
     rejoin: Rewind
     candidates:
       {{- range untilStep 1 (int .Values.replicas) 1 }}
-      - {host: {{ include "mysql.host" (list $ .) }}, port: 3306}
+      - {{ include "mysql.server" (list $ .) }}
       {{- end }}
     adminSecretRef: {name: {{ quote $secrets.sourceAdmin }}, username: kingbus_admin, passwordKey: password}
     autoFill:
@@ -27,6 +28,7 @@ access:
   usersSecretRef: {name: {{ quote $secrets.replicas }}}
   users: [{name: repl}]
 bootstrap: {continueArchive: true}  # after the loss of the namespace, do not open an empty database beside the archive
+spread: {{ .Values.spread | default "Required" }}  # the operator applies it only where that leaves no existing pod pending
 services: {{ toJson (.Values.services | default dict) }}
 {{- with .Values.archive }}
 {{- $archive := deepCopy . }}

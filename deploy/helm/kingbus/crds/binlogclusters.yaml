@@ -162,6 +162,17 @@ spec:
                           maximum: 65535
                           format: int64
                           default: 3306
+                        priority:
+                          description: 'With failover: of the servers that are equally up to date, the one with the highest
+                            priority is promoted. Default: 0. Images of earlier releases do not accept it.'
+                          type: integer
+                          minimum: -1000
+                          maximum: 1000
+                          format: int64
+                        manualOnly:
+                          description: 'With failover: promote this server only if `kingbus source promote` names it. Images
+                            of earlier releases do not accept it.'
+                          type: boolean
                       required:
                       - host
                       x-kubernetes-validations:
@@ -389,6 +400,17 @@ spec:
                               maximum: 65535
                               format: int64
                               default: 3306
+                            priority:
+                              description: 'With failover: of the servers that are equally up to date, the one with the highest
+                                priority is promoted. Default: 0. Images of earlier releases do not accept it.'
+                              type: integer
+                              minimum: -1000
+                              maximum: 1000
+                              format: int64
+                            manualOnly:
+                              description: 'With failover: promote this server only if `kingbus source promote` names it.
+                                Images of earlier releases do not accept it.'
+                              type: boolean
                           required:
                           - host
                           x-kubernetes-validations:
@@ -455,6 +477,13 @@ spec:
                           Default: the value of after. Images of earlier releases do not accept it.'
                         type: string
                         pattern: ^([0-9]+(ms|s|m|h|d|w))+$
+                        maxLength: 24
+                      hostDownAfter:
+                        description: 'How long to wait instead if the source''s host sends no packet at all, such as 2.5s:
+                          at least 2s. Default: only after and stalledAfter apply. It takes effect once no pod runs an earlier
+                          release.'
+                        type: string
+                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                         maxLength: 24
                       stalledAfter:
                         description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
@@ -588,6 +617,9 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
+                    - rule: '!has(self.hostDownAfter) || duration(self.hostDownAfter) >= duration(''2s'')'
+                      message: source.failover.hostDownAfter must be at least 2s
+                      fieldPath: .hostDownAfter
                     - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
                       message: source.failover.maxReadLag must be at least 1s
                       fieldPath: .maxReadLag
@@ -1708,6 +1740,13 @@ spec:
                   type: string
                 maxProperties: 64
                 nullable: true
+              spread:
+                description: 'Required: no two pods share a host, and a pod waits until it has its own. In an existing cluster,
+                  that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no pod.'
+                type: string
+                enum:
+                - Preferred
+                - Required
               affinity:
                 description: Affinity of the pods; by default they prefer different nodes.
                 properties: {nodeAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {items: {properties: {

@@ -30,6 +30,10 @@ metadata:
   name: {{ $everywhere }}
   labels: {{- include "kingbus.labels" . | nindent 4 }}
 rules: {{- include "kingbus.rules" . | nindent 2 }}
+  # For the zone of each pod's host. With watchNamespaces, the operator knows only the zones that pods have as labels.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -63,5 +63,6 @@ def _are_managed(cluster: Cluster, servers: Sequence[Mapping[str, object]]) -> b
     """
     source = cluster.resource["spec"]["source"]
     failover = source.get("failover", {})
-    listed = [{"port": MYSQL_PORT, **one} for one in (*source["endpoints"], *failover.get("candidates", ()))]
+    entries = (*source["endpoints"], *failover.get("candidates", ()))
+    listed = [{"host": entry["host"], "port": entry.get("port", MYSQL_PORT)} for entry in entries]
     return failover.get("mode") in ("Manual", "Automatic") and all(server in listed for server in servers)

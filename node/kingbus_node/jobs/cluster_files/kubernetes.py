@@ -6,7 +6,7 @@ import base64
 import copy
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from pathlib import Path
 from typing import Final
 
@@ -168,12 +168,18 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     _set_modes(failover, settings)
     if settings.failover.crashed_after is not None:
         failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
+    if settings.failover.host_down_after is not None:
+        failover.setdefault("hostDownAfter", _duration(settings.failover.host_down_after))
     candidates = failover.setdefault("candidates", [])
     readers = _addresses(failover.get("readReplicas", ()))
     added_readers = [server for server in settings.failover.read_replicas if server not in readers]
     listed = [*_addresses((*source["endpoints"], *candidates)), *readers, *added_readers]
-    if (added := _endpoints(server for server in settings.servers if server not in listed)) or added_readers:
-        candidates += added
+    before = copy.deepcopy([*source["endpoints"], *candidates])
+    candidates += _endpoints(server for server in settings.servers if server not in listed)
+    promotable = [*source["endpoints"], *candidates]
+    for entry, server in zip(promotable, _addresses(promotable), strict=True):
+        entry.update(_promotion_fields(server, settings))
+    if promotable != before or added_readers:
         _set_optional(failover, "readReplicas", _endpoints([*readers, *added_readers]))
         # Once the manifest has a revision, the API server accepts other servers only with a higher one.
         if "revision" in failover:
@@ -181,8 +187,8 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
 
 
-def _set_optional(section: Document, key: str, value: Sequence[object]) -> None:
-    """Set a list or a text that earlier releases do not know, or remove it if it is empty."""
+def _set_optional(section: Document, key: str, value: Sized) -> None:
+    """Set a list, a mapping or a text that earlier releases do not know, or remove it if it is empty."""
     if value:
         section[key] = value
     else:
@@ -366,9 +372,9 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     changed: Document = copy.deepcopy(source)
     failover = changed["failover"]
     _set_modes(failover, settings)
-    endpoints = _endpoints(settings.endpoints)
-    candidates = _endpoints(settings.failover.candidates)
-    if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
+    endpoints = _promotable(settings.endpoints, settings)
+    candidates = _promotable(settings.failover.candidates, settings)
+    if (endpoints, candidates) != (_without_false(source["endpoints"]), _without_false(failover.get("candidates", ()))):
         changed["endpoints"] = endpoints
         failover["candidates"] = candidates
     _set_optional(failover, "readReplicas", _endpoints(settings.failover.read_replicas))
@@ -441,7 +447,7 @@ def _copy_source(source: Document, own: Document, running: ClusterFiles, local: 
     """Copy the servers, modes and keys of the cluster's ``spec.source`` to the manifest's `own`, and to its files."""
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
     failover = own.setdefault("failover", {})
-    copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter")
+    copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter", "hostDownAfter")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
     _set_optional(failover, "readReplicas", source["failover"].get("readReplicas", []))
     _set_modes(failover, running.config.source)
@@ -500,6 +506,13 @@ def _set_servers(settings: Document, source: Document) -> None:
     }
     _set_optional(settings["failover"], "read_replicas", [*map(str, _addresses(failover.get("readReplicas", ())))])
     _set_optional(settings["failover"], "crashed_after", failover.get("crashedAfter", ""))
+    _set_optional(settings["failover"], "host_down_after", failover.get("hostDownAfter", ""))
+    entries = [*source["endpoints"], *failover.get("candidates", ())]
+    by_address = dict(zip(map(str, _addresses(entries)), entries, strict=True))
+    priorities = {server: entry["priority"] for server, entry in by_address.items() if "priority" in entry}
+    _set_optional(settings["failover"], "priorities", priorities)
+    manual_only = [server for server, entry in by_address.items() if entry.get("manualOnly")]
+    _set_optional(settings["failover"], "manual_only", manual_only)
 
 
 def _trusted_keys(source: Document, read_secret: ReadSecret) -> bytes:
@@ -520,6 +533,26 @@ def _addresses(endpoints: Iterable[Document]) -> list[Address]:
 
 def _endpoints(addresses: Iterable[Address]) -> list[Document]:
     return [{"host": address.host, "port": address.port} for address in addresses]
+
+
+def _promotable(addresses: Iterable[Address], settings: SourceSettings) -> list[Document]:
+    """Return the entries of ``endpoints`` or ``candidates`` for these servers."""
+    return [{"host": one.host, "port": one.port, **_promotion_fields(one, settings)} for one in addresses]
+
+
+def _promotion_fields(server: Address, settings: SourceSettings) -> Document:
+    """Return a server's ``priority`` and ``manualOnly``, each only if it is set: earlier releases lack them."""
+    fields: Document = {}
+    if server in settings.failover.priorities:
+        fields["priority"] = settings.failover.priorities[server]
+    if server in settings.failover.manual_only:
+        fields["manualOnly"] = True
+    return fields
+
+
+def _without_false(entries: Iterable[Document]) -> list[Document]:
+    """Drop ``manualOnly: false``, which a configuration file cannot tell from an absent field."""
+    return [{key: value for key, value in entry.items() if value is not False} for entry in entries]
 
 
 def _login(account: NodeAccount) -> dict[str, bytes]:
