@@ -1742,7 +1742,8 @@ spec:
                 nullable: true
               spread:
                 description: 'Required: no two pods share a host, and a pod waits until it has its own. In an existing cluster,
-                  that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no pod.'
+                  that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no running
+                  pod.'
                 type: string
                 enum:
                 - Preferred
@@ -2451,6 +2452,32 @@ spec:
                 - former
                 - to
                 nullable: true
+              placement:
+                description: Where the nodes and the servers run, and which losses the cluster survives.
+                type: object
+                properties:
+                  survives:
+                    description: 'The largest loss after which writes go on: Zone, Host, Process, Nothing or Unknown.'
+                    type: string
+                  members:
+                    description: The nodes and the managed servers.
+                    type: array
+                    maxItems: 64
+                    items:
+                      type: object
+                      properties:
+                        name:
+                          description: The node's pod, or the server's address.
+                          type: string
+                        host:
+                          description: Its Kubernetes node, if that is known.
+                          type: string
+                        zone:
+                          description: The zone of that Kubernetes node, if it is known.
+                          type: string
+                required:
+                - survives
+                nullable: true
               gtid:
                 description: GTID sets.
                 type: object
@@ -2571,9 +2598,9 @@ spec:
                   - server
                   - message
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Healthy, Reconciling and Stalled.
-                  With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and with an archive
-                  also Archived.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, SurvivesHostLoss, Healthy, Reconciling
+                  and Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and
+                  with an archive also Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -2584,7 +2611,7 @@ spec:
                   properties:
                     type:
                       description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable,
-                        Filled, Archived, Healthy, Reconciling or Stalled.
+                        SurvivesHostLoss, Filled, Archived, Healthy, Reconciling or Stalled.
                       type: string
                       maxLength: 316
                     status:

@@ -15,7 +15,7 @@ class Condition(Model):
     type: str = Field(
         max_length=316,
         description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable, "
-        "Filled, Archived, Healthy, Reconciling or Stalled.",
+        "SurvivesHostLoss, Filled, Archived, Healthy, Reconciling or Stalled.",
     )
     status: Literal["True", "False", "Unknown"] = Field(description="True, False or Unknown.")
     observed_generation: int | None = Field(
@@ -116,6 +116,25 @@ class SavedErrantStatus(Model):
     message: str = Field(description="How many there are, and where.")
 
 
+class PlacedMemberStatus(Model):
+    """A node or a managed server, and where it runs."""
+
+    name: str | None = Field(default=None, description="The node's pod, or the server's address.")
+    host: str | None = Field(default=None, description="Its Kubernetes node, if that is known.")
+    zone: str | None = Field(default=None, description="The zone of that Kubernetes node, if it is known.")
+
+
+class PlacementStatus(Model):
+    """Where the pods run. The condition SurvivesHostLoss says what to move."""
+
+    survives: str = Field(
+        description="The largest loss after which writes go on: Zone, Host, Process, Nothing or Unknown."
+    )
+    members: list[PlacedMemberStatus] | None = Field(
+        default=None, max_length=64, description="The nodes and the managed servers."
+    )
+
+
 class Status(Model):
     """The observed state of a BinlogCluster."""
 
@@ -142,6 +161,9 @@ class Status(Model):
     )
     last_source_change: SourceChangeStatus | None = Field(
         default=None, description="With failover: the last failover or switchover."
+    )
+    placement: PlacementStatus | None = Field(
+        default=None, description="Where the nodes and the servers run, and which losses the cluster survives."
     )
     gtid: GtidStatus | None = Field(default=None, description="GTID sets.")
     connected_replicas: int | None = Field(default=None, description="Number of replicas connected to the cluster.")
@@ -172,8 +194,8 @@ class Status(Model):
     conditions: list[Condition] | None = Field(
         default=None,
         max_length=16,
-        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Healthy, Reconciling and "
-        "Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and with an "
-        "archive also Archived.",
+        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, SurvivesHostLoss, Healthy, "
+        "Reconciling and Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also "
+        "Filled, and with an archive also Archived.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]},
     )

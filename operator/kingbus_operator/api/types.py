@@ -1449,7 +1449,8 @@ class Spec(Model):
     spread: Spread | None = Field(
         default=None,
         description="Required: no two pods share a host, and a pod waits until it has its own. In an existing "
-        "cluster, that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no pod.",
+        "cluster, that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no "
+        "running pod.",
     )
     affinity: Affinity | None = Field(
         default=None, description="Affinity of the pods; by default they prefer different nodes."

@@ -8,12 +8,14 @@ source and its candidates are spelt for the kubectl plugin. Those about a single
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TypeVar
 
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Member, Status
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, NextFailover, Protection, SavedErrant, ServerHealth
+from kingbus_node.api.placement import PlacedMember, Placement
 from kingbus_node.api.source import Source, SourceDetails
 from kingbus_node.api.typed_messages import MESSAGE_KEY, decode_messages
 from kingbus_node.util.problems import Message, Text
@@ -110,6 +112,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         failover_obstacle=_failover_obstacle(status.next_failover),
         rejoins=tuple(_rejoin(one.server, one.rejoin) for one in status.servers if one.rejoin is not None),
         saved_errant=None if response.get("saved_errant") is None else _undismissed_errant(status),
+        placement=_placement(status.placement),
     )
 
 
@@ -242,6 +245,21 @@ def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
         takes_reads=server.takes_reads,
         lag_seconds=_seconds(server.applied_lag_seconds),
         problem=_brief(_for_plugin(server.error or server.obstacle)),
+    )
+
+
+def _placement(placement: Placement | None) -> Placement | None:
+    if placement is None or not placement.summary:
+        return None
+    members = [
+        PlacedMember(_brief(one.name), _brief(one.address), one.kind, _brief(one.host), _brief(one.zone))
+        for one in placement.members
+    ]
+    return replace(
+        placement,
+        summary=_for_plugin(placement.summary)[:_MAX_REASON_LENGTH],
+        advice=_for_plugin(placement.advice)[:_MAX_REASON_LENGTH],
+        members=tuple(members),
     )
 
 

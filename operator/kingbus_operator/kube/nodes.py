@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Self
 
 import aiohttp
 
 from kingbus_node.api.cluster import BootstrapResult
+from kingbus_node.api.placement import Place
 from kingbus_node.api.typed_messages import ACCEPT
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
@@ -116,6 +117,12 @@ class HttpNodes:
     async def set_source(self, target: Target, changes: Json) -> None:
         """Change source settings, and wait until they are in the log."""
         await self._call(target, "PUT", "/v1/source", changes)
+
+    async def set_places(self, target: Target, places: Mapping[str, Place]) -> None:
+        """Replace the places of the nodes and the servers, and wait until they are in the log."""
+        body: Json = {"places": {name: asdict(place) for name, place in places.items()}}
+        # The leader may lose its quorum at this moment, and the plan's other actions matter more.
+        await self._call(target, "PUT", "/v1/placement", body, timeout=_POLL_TIMEOUT)
 
     async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
         """Switch the cluster to another source. Refused if that source lacks transactions that the cluster has."""

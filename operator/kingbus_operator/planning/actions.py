@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from kingbus_node.api.placement import Place
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api.types import FromArchive, Json
 
@@ -201,6 +203,13 @@ class SetSource:
     changes: Json
 
 
+@dataclass(frozen=True, slots=True)
+class ReportPlaces:
+    """Tell the leader where the pods run, by the host in each node's or server's address."""
+
+    places: Mapping[str, Place]
+
+
 Action = (
     Apply
     | DeleteObject
@@ -222,6 +231,7 @@ Action = (
     | ExpandVolume
     | SwitchSource
     | SetSource
+    | ReportPlaces
 )
 
 
@@ -238,6 +248,8 @@ def subject(action: Action) -> str:
             return f"PersistentVolumeClaim {action.claim}"
         case SetSource() | SwitchSource():
             return "the source"
+        case ReportPlaces():
+            return "the placement"
         case TransferLeadership():
             return "the leadership"
         case _:
@@ -250,6 +262,7 @@ _INDEPENDENT = (
     PointLeaderService,
     EmptyReadService,
     DescribeServerPods,
+    ReportPlaces,
     OwnVolume,
     ExpandVolume,
     DeleteObject,

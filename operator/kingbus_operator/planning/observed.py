@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from kingbus_node.api.placement import Placement
 from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, OWN, RESTARTED_ANNOTATION, Certificates
@@ -15,6 +16,7 @@ from kingbus_operator.planning.actions import DeleteBackupJob
 
 ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
 MAX_PODS = 7  # maximum of ``spec.replicas``
+ZONE_LABEL = "topology.kubernetes.io/zone"
 _ORDINALS = frozenset(map(str, range(MAX_PODS)))
 
 
@@ -114,6 +116,8 @@ class ServerPodView:
     node: str
     ips: tuple[str, ...]
     terminating: bool = False
+    hostname: str = ""  # its name below a headless Service
+    labels: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +177,7 @@ class NodeView:
     failover_obstacle: str | None = None  # why the source, which has failed, is not being replaced
     rejoins: tuple[RejoinView, ...] = ()
     saved_errant: tuple[SavedErrantView, ...] | None = None  # those not dismissed; None if not reported
+    placement: Placement | None = None  # None if not reported
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +204,7 @@ class PodView:
     started: bool = False  # whether it has passed its startup probe
     unready_seconds: float = 0.0
     host: str = ""  # the Kubernetes node that it runs on; empty until it is scheduled, and once it has ended
+    zone_label: str = ""  # its host's zone, if this Kubernetes copies that label to pods
     waits_for_own_host: bool = False  # whether it cannot be scheduled, and may not share a host with another pod
     node: NodeView | None = None
     """Its node's status; None if it does not respond, or belongs to a deleted StatefulSet."""
@@ -238,6 +244,7 @@ class SourceServiceView:
     cluster_ip: bool  # whether the host resolves to the Service's virtual address, and not to the server's own
     ready_only: bool  # whether the Service drops a pod that fails its readiness probe
     selector: tuple[tuple[str, str], ...] = ()
+    pod_hostname: str = ""  # the host name of the one pod that is meant; empty if the host names the whole Service
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,10 +274,17 @@ class Observed:
     source_services: Sequence[SourceServiceView] = ()
     """With failover: the Services of the servers, as far as the operator may read them."""
     server_pods: Sequence[ServerPodView] = ()
+    zones: Mapping[str, str | None] = field(default_factory=dict)
+    """The zone of each pod's host: '' if it has none, and None if the operator cannot read that Kubernetes node."""
 
     @property
     def statefulset(self) -> Json | None:
         return next((found for (kind, _), found in self.objects.items() if kind == "StatefulSet"), None)
+
+    @property
+    def hosts(self) -> set[str]:
+        """The hosts of the nodes' and the servers' pods."""
+        return {*(pod.host for pod in self.pods), *(pod.node for pod in self.server_pods)} - {""}
 
     def restart_requested(self, pod: PodView) -> bool:
         """Return whether ``kubectl rollout restart`` has been run since the pod was created."""

@@ -66,6 +66,7 @@ from kingbus_operator.planning.observed import (
     number,
     pod_annotation,
 )
+from kingbus_operator.planning.placement import report_places
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.reads import empty_stale_read_service, read_name_problems
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
@@ -185,6 +186,7 @@ def _plan_changes(
         *_repair_leader_service(desired, observed, view),
         *empty_stale_read_service(inputs, observed, view),
         *describe_server_pods(inputs, observed),
+        *report_places(desired.cluster, observed, view),
         *mark_volumes(observed),
         *_update_claim_owners(desired, observed),
         *_expand_claims(desired, observed),

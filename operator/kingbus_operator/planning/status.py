@@ -12,6 +12,7 @@ generation that the leader has put into effect, so ``kubectl wait`` does not tak
 - **Healthy**: the verdict is healthy. Unlike Degraded, it covers all that ``kingbus status`` reports.
 - **Protected**, with ``source.failover``: the source can fail without losing an acknowledged commit.
 - **SourceRoutable**, with ``source.failover``: no server's Service prevents failover from working.
+- **SurvivesHostLoss**: writes go on after the loss of any one host. No other condition depends on it.
 - **Archived**, with ``archive``: all but the last few minutes of binlog are archived.
 - **Reconciling** and **Stalled**: see `rollout`.
 """
@@ -27,9 +28,10 @@ from typing import Final
 from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
-from kingbus_operator.planning.actions import DescribeServerPods, Event, subject
+from kingbus_operator.planning.actions import DescribeServerPods, Event, ReportPlaces, subject
 from kingbus_operator.planning.conditions import Condition, as_written, stored_conditions
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig, dig_list, number
+from kingbus_operator.planning.placement import AT_RISK_REASONS, SURVIVES_HOST_LOSS, placement_report
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.rejoins import rejoin_events, rejoin_status
@@ -101,8 +103,11 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     if plan.fill is not None:
         conditions.append(Condition("Filled", plan.fill.is_filled, plan.fill.reason, plan.fill.message))
     conditions += _archived_condition(desired, view, now)
+    placement = placement_report(cluster, observed, view)
+    conditions.append(placement.condition)
+    result["placement"] = placement.field
     result["phase"] = _phase(desired, conditions)
-    conditions.append(health := _healthy_condition(conditions, view))
+    conditions.append(health := _healthy_condition(conditions, view, placement.caveat))
     result["verdict"] = _truncate(f"{health.reason}: {as_written(health.message)}")
     conditions += rollout_conditions(desired, observed, leader, conditions, is_applied=applied == cluster.generation)
     result["conditions"] = [
@@ -149,7 +154,12 @@ def events(before: Json, after: Json) -> list[Event]:
         expected = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
         if expected or condition["reason"] == "AwaitingVoters":
             continue  # normal for a new cluster
-        good = kind == "Progressing" or (condition["status"] == "True") == (kind in _POSITIVE)
+        if kind == SURVIVES_HOST_LOSS and condition["status"] == "Unknown":
+            continue  # normal while a pod is recreated
+        if kind == SURVIVES_HOST_LOSS:
+            good = condition["reason"] not in AT_RISK_REASONS
+        else:
+            good = kind == "Progressing" or (condition["status"] == "True") == (kind in _POSITIVE)
         reason = f"{kind}{condition['status']}"
         result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader = after.get("leader")
@@ -219,8 +229,8 @@ def _progressing_condition(desired: Desired, plan: Plan) -> Condition:
     if plan.progress is not None:
         delay = f"; {plan.update_delay}" if plan.update_delay is not None else ""
         return Condition("Progressing", True, "Reconciling", f"{plan.progress}{delay}")
-    # Describing a database's new pod is routine, and changes nothing that the spec asks for.
-    changes = [action for action in plan.actions if not isinstance(action, DescribeServerPods)]
+    # Describing a new pod is routine, and changes nothing that the spec asks for.
+    changes = [action for action in plan.actions if not isinstance(action, DescribeServerPods | ReportPlaces)]
     if changes:
         return Condition("Progressing", True, "Reconciling", f"changes being applied: {len(changes)}")
     if plan.update_delay is not None:
@@ -512,8 +522,11 @@ def _phase(desired: Desired, conditions: Sequence[Condition]) -> str:
     return "Running" if by_kind["Ready"] else "Pending"
 
 
-def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None) -> Condition:
-    """Return the verdict of `kingbus status`, or a problem that only the operator knows about."""
+def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None, caveat: str) -> Condition:
+    """Return the verdict of `kingbus status`, or a problem that only the operator knows about.
+
+    A healthy cluster has the `caveat` about its placement as its message, if there is one.
+    """
     by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
         state = "down"
@@ -523,6 +536,8 @@ def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None) -> 
     if by_kind["Degraded"].holds and state == "healthy":
         state = "degraded"
         text = by_kind["Degraded"].message
+    if state == "healthy" and caveat:
+        text = caveat
     return Condition("Healthy", state == "healthy", state.capitalize(), _truncate(as_written(text)))
 
 

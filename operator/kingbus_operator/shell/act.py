@@ -39,6 +39,7 @@ from kingbus_operator.planning.actions import (
     PointLeaderService,
     RemoveMember,
     ReplaceVolume,
+    ReportPlaces,
     RestartPod,
     SetSource,
     StartFill,
@@ -149,6 +150,8 @@ class Actor:
             case SetSource(changes):
                 await self._nodes.set_source(self._target(), changes)
                 return Event("Normal", "SourceChanged", f"changed source settings: {', '.join(sorted(changes))}")
+            case ReportPlaces(places):
+                await self._nodes.set_places(self._target(), places)
             case SwitchSource(endpoints):
                 await self._nodes.switch_source(self._target(), endpoints)
                 return Event("Normal", "SourceSwitched", f"replicating from {', '.join(endpoints)}")

@@ -40,6 +40,7 @@ from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import DeleteBackupJob
 from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, lost_filters, unsupported_users
 from kingbus_operator.planning.observed import (
+    ZONE_LABEL,
     ClaimView,
     ObjectKey,
     Observed,
@@ -272,6 +273,7 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         stuck=_stuck_reason(body, by_type),
         has_run=_has_run(body),
         host=host_of(body),
+        zone_label=_text(dig(body, "metadata", "labels", ZONE_LABEL)) or "",
         waits_for_own_host=_is_unschedulable(by_type) and needs_own_host(dig(body, "spec")),
         started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
         unready_seconds=0.0

@@ -46,6 +46,7 @@ from kingbus_operator.planning.status import (
 from kingbus_operator.shell.act import Actor
 from kingbus_operator.shell.applied import ApplyHistory
 from kingbus_operator.shell.events import event_manifest
+from kingbus_operator.shell.host_zones import HostZones
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.observe import observe
 
@@ -175,6 +176,7 @@ class Reconciler:
         self._may_act = may_act
         self._clock = clock
         self._caches: dict[tuple[str, str], _ClusterCache] = {}
+        self._host_zones = HostZones(api)
         self._kinds: tuple[datetime, frozenset[str]] | None = None
         self._since = datetime.min.replace(tzinfo=UTC)
         self._listed: frozenset[tuple[str, str]] | None = None
@@ -256,7 +258,8 @@ class Reconciler:
             certificate_expiry=certificate_expiry(certificates).strftime(_TIME),
             update_limit_reached=self._update_limit_reached((namespace, name), now),
         )
-        observed = replace(observation.observed, mutated=cache.applied.mutated)
+        zones = await self._host_zones.read(observation.observed.hosts, now)
+        observed = replace(observation.observed, mutated=cache.applied.mutated, zones=zones)
         planned = cache.applied.without_contested(plan(desired, observed), observed, now)
         planned = self._without_refused(planned, cache, now)
         if planned.progress is None and not cluster.spec.paused:

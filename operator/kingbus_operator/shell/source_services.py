@@ -39,6 +39,8 @@ async def server_pods(api: Api, services: Sequence[SourceServiceView]) -> list[S
             node=str(dig(body, "spec", "nodeName")),
             ips=tuple(str(dig(item, "ip")) for item in dig_list(body, "status", "podIPs")),
             terminating=dig(body, "metadata", "deletionTimestamp") is not None,
+            hostname=str(dig(body, "spec", "hostname") or ""),
+            labels=labels if isinstance(labels := dig(body, "metadata", "labels"), dict) else {},
         )
         for body in bodies
         if dig(body, "status", "phase") == "Running"
@@ -46,10 +48,10 @@ async def server_pods(api: Api, services: Sequence[SourceServiceView]) -> list[S
     return pods[:_MAX_PODS]
 
 
-def service_names(host: str, namespace: str, domain: str) -> list[tuple[str, str, bool]]:
+def service_names(host: str, namespace: str, domain: str) -> list[tuple[str, str, str]]:
     """List the Services that a host name may mean to a pod in `namespace`, in the order of its DNS search path.
 
-    Each item is the namespace, the name, and whether the host names one pod of the Service. Kubernetes documentation,
+    Each item is the namespace, the name, and the host name of one pod of the Service, or ''. Kubernetes documentation,
     "DNS for Services and Pods".
     """
     host = host.lower()
@@ -59,7 +61,7 @@ def service_names(host: str, namespace: str, domain: str) -> list[tuple[str, str
     for name in (*searched, host.removesuffix(".")):
         labels = name.removesuffix(zone).split(".")
         if name.endswith(zone) and len(labels) in (2, 3) and all(map(_LABEL.fullmatch, labels)):
-            found.append((labels[-1], labels[-2], len(labels) == 3))
+            found.append((labels[-1], labels[-2], labels[0] if len(labels) == 3 else ""))
     return found
 
 
@@ -68,7 +70,7 @@ async def _find(
 ) -> SourceServiceView | None:
     """Return the Service that `target` resolves to. `target` is `host` itself, or the name that it is an alias of."""
     fallback = None
-    for service_ns, name, names_pod in service_names(target, namespace, domain):
+    for service_ns, name, pod_hostname in service_names(target, namespace, domain):
         try:
             service = await api.get("Service", service_ns, name)
         except ApiError as error:
@@ -78,7 +80,7 @@ async def _find(
         if service is None:
             continue
         if alias := dig(service, "spec", "externalName"):
-            if names_pod or aliases == _MAX_ALIASES:
+            if pod_hostname or aliases == _MAX_ALIASES:
                 continue
             return await _find(api, host, f"{str(alias).removesuffix('.')}.", namespace, domain, aliases + 1)
         headless = dig(service, "spec", "clusterIP") == "None"
@@ -87,11 +89,12 @@ async def _find(
             host=host,
             namespace=service_ns,
             name=name,
-            cluster_ip=not names_pod and not headless,
+            cluster_ip=not pod_hostname and not headless,
             ready_only=bool(selector) and not dig(service, "spec", "publishNotReadyAddresses"),
             selector=tuple(sorted(selector.items())) if isinstance(selector, dict) else (),
+            pod_hostname=pod_hostname,
         )
-        if headless or not names_pod:
+        if headless or not pod_hostname:
             return found
         # Pods rarely have names below a Service with a cluster IP: db.orders more likely means a namespace.
         fallback = fallback or found

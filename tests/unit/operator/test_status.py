@@ -44,6 +44,7 @@ def test_conditions_of_healthy_cluster() -> None:
         "SourceConnected": "True",
         "Progressing": "False",
         "Degraded": "False",
+        "SurvivesHostLoss": "Unknown",
         "Healthy": "True",
         "Reconciling": "False",
         "Stalled": "False",

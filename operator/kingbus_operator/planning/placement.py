@@ -1,0 +1,129 @@
+"""Tells the leader where the pods run, and reports which losses the cluster survives.
+
+Only the operator may read pods, and only the leader knows which servers could be promoted. So the leader judges the
+placement, and its judgement is shown only while it is about the places that the pods have now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.api.placement import Place, Placement
+from kingbus_operator.api.types import Cluster, Json
+from kingbus_operator.build.common import Names
+from kingbus_operator.planning.actions import ReportPlaces
+from kingbus_operator.planning.conditions import Condition
+from kingbus_operator.planning.observed import MAX_PODS, ZONE_LABEL, Observed, ServerPodView, SourceServiceView
+from kingbus_operator.planning.quorum import Quorum
+
+SURVIVES_HOST_LOSS: Final = "SurvivesHostLoss"
+AT_RISK_REASONS: Final = ("HostAtRisk", "ZoneAtRisk")
+_SURVIVES: Final = {"zone": "Zone", "host": "Host", "process": "Process", "nothing": "Nothing"}
+_MAX_MEMBERS: Final = 64
+_NO_ZONES: Final = "Zones are not known, because the operator cannot read Kubernetes nodes"
+
+
+@dataclass(frozen=True, slots=True)
+class PlacementReport:
+    """The parts of the BinlogCluster's status that describe the placement.
+
+    :ivar field: ``status.placement``; None while the leader has no judgement of the current places
+    :ivar caveat: the text that replaces "all is well" in the verdict; '' if there is none
+    """
+
+    condition: Condition
+    field: Json | None = None
+    caveat: str = ""
+
+
+def report_places(cluster: Cluster, observed: Observed, view: Quorum | None) -> Iterator[ReportPlaces]:
+    """Send the pods' places to a leader that shows other ones. A leader of an earlier release shows none."""
+    places = pod_places(cluster, observed)
+    if view is not None and view.node.placement is not None and _is_outdated(view.node.placement, places):
+        yield ReportPlaces(places)
+
+
+def pod_places(cluster: Cluster, observed: Observed) -> dict[str, Place]:
+    """Return the place of each node and of each server behind a Service, by the host in its address.
+
+    The place is empty for a pod that is pending or gone, because its successor may run anywhere.
+    """
+
+    def place(host: str, zone_label: str) -> Place:
+        return Place(host, observed.zones.get(host) or zone_label) if host else Place()
+
+    names = Names(cluster.name, cluster.namespace)
+    places = {names.host(names.pod(ordinal)): Place() for ordinal in range(MAX_PODS)}
+    places |= {names.host(pod.name): place(pod.host, pod.zone_label) for pod in observed.pods}
+    for service in observed.source_services:
+        pod = _pod_behind(service, observed)
+        places[service.host] = Place() if pod is None else place(pod.node, pod.labels.get(ZONE_LABEL, ""))
+    return places
+
+
+def _pod_behind(service: SourceServiceView, observed: Observed) -> ServerPodView | None:
+    """Return the pod that a server's name leads to, or None if it leads to none or to several."""
+    pods = {
+        pod.uid: pod
+        for pod in observed.server_pods
+        if pod.namespace == service.namespace and service.selector and pod.labels.items() >= set(service.selector)
+        if service.pod_hostname in ("", pod.hostname)
+    }
+    return next(iter(pods.values())) if len(pods) == 1 else None
+
+
+def _is_outdated(placement: Placement, places: Mapping[str, Place]) -> bool:
+    shown = {one.address.rpartition(":")[0]: Place(one.host, one.zone) for one in placement.members}
+    return any(shown[name] != places[name] for name in shown.keys() & places.keys())
+
+
+def placement_report(cluster: Cluster, observed: Observed, view: Quorum | None) -> PlacementReport:
+    """Return the leader's judgement of the placement, or else the reason why there is none."""
+    if view is None:
+        return PlacementReport(Condition(SURVIVES_HOST_LOSS, None, "NoLeader", "no leader reports the placement"))
+    placement = view.node.placement
+    if placement is None:
+        text = "the leader is of an earlier release, which does not report the placement"
+        return PlacementReport(Condition(SURVIVES_HOST_LOSS, None, "EarlierRelease", text))
+    places = pod_places(cluster, observed)
+    if _is_outdated(placement, places):
+        text = f"the leader does not know yet where the pods run: {_describe_hosts(observed)}"
+        caveat = text if len(observed.hosts) > 1 else ""
+        return PlacementReport(Condition(SURVIVES_HOST_LOSS, None, "Pending", text), caveat=caveat)
+
+    sentences = [placement.summary, placement.advice]
+    if any(place.host and not place.zone and observed.zones.get(place.host, "") is None for place in places.values()):
+        sentences.append(_NO_ZONES)
+    message = ". ".join(sentence.removesuffix(".") for sentence in sentences if sentence)
+    holds, reason = _status_and_reason(placement)
+    caveat = placement.summary if placement.is_at_risk else ""
+    return PlacementReport(Condition(SURVIVES_HOST_LOSS, holds, reason, message), _field(placement), caveat)
+
+
+def _status_and_reason(placement: Placement) -> tuple[bool | None, str]:
+    if placement.survives == "zone":
+        return True, "SurvivesZone"
+    if placement.survives == "host":
+        return True, "ZoneAtRisk" if placement.is_at_risk else "SurvivesHost"
+    if placement.is_at_risk:
+        return False, "HostAtRisk"
+    if placement.survives in ("process", "nothing"):
+        return False, "NotSpread"
+    return None, "HostsUnknown"
+
+
+def _describe_hosts(observed: Observed) -> str:
+    hosts = {pod.name: pod.host for pod in observed.pods} | {pod.name: pod.node for pod in observed.server_pods}
+    return "; ".join(
+        f"{host} has {', '.join(pod for pod in hosts if hosts[pod] == host)}" for host in sorted(observed.hosts)
+    )
+
+
+def _field(placement: Placement) -> Json:
+    members = [
+        {key: value for key, value in (("name", one.name), ("host", one.host), ("zone", one.zone)) if value}
+        for one in placement.members[:_MAX_MEMBERS]
+    ]
+    return {"survives": _SURVIVES.get(placement.survives, "Unknown"), "members": members}
