@@ -68,7 +68,8 @@ def test_rbac_has_no_wildcard_or_privilege_escalation() -> None:
     for item in operator():
         for rule in mappings(item.get("rules")):
             words = strings(rule["apiGroups"]) + strings(rule["resources"]) + strings(rule["verbs"])
-            assert not {"*", "escalate", "bind", "impersonate", "pods/exec", "nodes"} & set(words), rule
+            assert not {"*", "escalate", "bind", "impersonate", "pods/exec", "nodes/proxy"} & set(words), rule
+            assert "nodes" not in words or rule["verbs"] == ["get"], rule
 
 
 def test_operator_holds_the_permissions_it_grants_to_pods() -> None:

@@ -61,6 +61,7 @@ _USED_ITEMS = {
     "saved_errant": slice(-_MAX_ITEMS, None),
     "nodes": slice(-_MAX_ITEMS, None),
     "foreign": slice(-_MAX_ITEMS, None),
+    "critical_hosts": slice(_MAX_ITEMS),
     MESSAGE_KEY: slice(_MAX_PARTS),
     "command": slice(_MAX_PARTS),
 }

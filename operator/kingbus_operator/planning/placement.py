@@ -30,7 +30,7 @@ class PlacementReport:
     """The parts of the BinlogCluster's status that describe the placement.
 
     :ivar field: ``status.placement``; None while the leader has no judgement of the current places
-    :ivar caveat: the text that replaces "all is well" in the verdict; '' if there is none
+    :ivar caveat: the text that replaces a healthy leader's own verdict while that rests on outdated places
     """
 
     condition: Condition
@@ -58,20 +58,24 @@ def pod_places(cluster: Cluster, observed: Observed) -> dict[str, Place]:
     places = {names.host(names.pod(ordinal)): Place() for ordinal in range(MAX_PODS)}
     places |= {names.host(pod.name): place(pod.host, pod.zone_label) for pod in observed.pods}
     for service in observed.source_services:
-        pod = _pod_behind(service, observed)
-        places[service.host] = Place() if pod is None else place(pod.node, pod.labels.get(ZONE_LABEL, ""))
+        if service.namespace != cluster.namespace or not service.selector:
+            continue  # the operator does not know its pods, and it may not lead to a pod at all
+        match _pods_behind(service, observed):
+            case []:
+                places[service.host] = Place()
+            case [pod]:
+                places[service.host] = place(pod.node, pod.labels.get(ZONE_LABEL, ""))
     return places
 
 
-def _pod_behind(service: SourceServiceView, observed: Observed) -> ServerPodView | None:
-    """Return the pod that a server's name leads to, or None if it leads to none or to several."""
+def _pods_behind(service: SourceServiceView, observed: Observed) -> list[ServerPodView]:
+    """Return the running pods that a server's name leads to."""
     pods = {
-        pod.uid: pod
+        pod.uid: pod  # a pod is listed once for each selector that matches it
         for pod in observed.server_pods
-        if pod.namespace == service.namespace and service.selector and pod.labels.items() >= set(service.selector)
-        if service.pod_hostname in ("", pod.hostname)
+        if pod.labels.items() >= set(service.selector) and service.pod_hostname in ("", pod.hostname)
     }
-    return next(iter(pods.values())) if len(pods) == 1 else None
+    return list(pods.values())
 
 
 def _is_outdated(placement: Placement, places: Mapping[str, Place]) -> bool:
@@ -98,19 +102,19 @@ def placement_report(cluster: Cluster, observed: Observed, view: Quorum | None) 
         sentences.append(_NO_ZONES)
     message = ". ".join(sentence.removesuffix(".") for sentence in sentences if sentence)
     holds, reason = _status_and_reason(placement)
-    caveat = placement.summary if placement.is_at_risk else ""
-    return PlacementReport(Condition(SURVIVES_HOST_LOSS, holds, reason, message), _field(placement), caveat)
+    return PlacementReport(Condition(SURVIVES_HOST_LOSS, holds, reason, message), _field(placement))
 
 
 def _status_and_reason(placement: Placement) -> tuple[bool | None, str]:
+    if placement.critical_hosts:
+        return False, "HostAtRisk"
     if placement.survives == "zone":
         return True, "SurvivesZone"
     if placement.survives == "host":
         return True, "ZoneAtRisk" if placement.is_at_risk else "SurvivesHost"
-    if placement.is_at_risk:
-        return False, "HostAtRisk"
     if placement.survives in ("process", "nothing"):
-        return False, "NotSpread"
+        hosts = {member.host for member in placement.members} - {""}
+        return False, "OneHost" if len(hosts) == 1 else "MemberUnavailable"
     return None, "HostsUnknown"
 
 

@@ -370,7 +370,7 @@ def _source_condition(observed: Observed, view: Quorum | None) -> Condition:
 
 def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[Problem]:
     found = [*observed.problems]
-    found += [_stuck_pod_problem(pod) for pod in observed.pods if pod.stuck is not None]
+    found += [_stuck_pod_problem(pod, pod.stuck) for pod in observed.pods if pod.stuck is not None]
     found += [_overdue_pod_problem(pod) for pod in observed.pods if pod.overdue]
     found += [_lost_volume_problem(claim, observed) for claim in observed.claims if claim.lost]
     found += _suspension_problems(observed)
@@ -379,11 +379,11 @@ def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[P
     return [*found, *plan.problems]
 
 
-def _stuck_pod_problem(pod: PodView) -> Problem:
+def _stuck_pod_problem(pod: PodView, cause: str) -> Problem:
     if not pod.waits_for_own_host:
-        return Problem("PodStuck", f"pod {pod.name}", cause=pod.stuck)
+        return Problem("PodStuck", f"pod {pod.name}", cause=cause)
     summary = f"pod {pod.name} waits for a host that has no other node of this cluster, because spread is Required"
-    return Problem("PodStuck", summary, cause=pod.stuck, advice="Add or uncordon a host, or set spread to Preferred")
+    return Problem("PodStuck", summary, cause=cause, advice="Add or uncordon a host, or set spread to Preferred")
 
 
 def _overdue_pod_problem(pod: PodView) -> Problem:
