@@ -7,7 +7,9 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import socket
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Self
@@ -18,6 +20,8 @@ from kingbus_node.util.tls_errors import clear_tls_errors
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT = 3.0
+_SHORT_CONNECT_TIMEOUTS = (0.2, 0.2, 0.5, 0.5)
+"""Seconds for the first attempts to connect. Each may get another API server, and one may have lost power."""
 
 Json = dict[str, object]
 
@@ -81,6 +85,7 @@ class ServiceApi:
         url = urlsplit(self.server)
         assert url.hostname is not None
         connection: http.client.HTTPConnection
+        context = None
         try:
             if url.scheme == "https":
                 context = client_context(self.ca_file)
@@ -94,6 +99,9 @@ class ServiceApi:
                 headers["Content-Type"] = "application/json-patch+json"
                 data = json.dumps(body)
             try:
+                connection.sock = _dial(connection.host, connection.port)
+                if context is not None:
+                    connection.sock = context.wrap_socket(connection.sock, server_hostname=connection.host)
                 connection.request(method, path, data, headers)
                 response = connection.getresponse()
                 text = response.read().decode("utf-8", "replace")
@@ -108,6 +116,19 @@ class ServiceApi:
         except ValueError as error:
             raise ApiError(0, f"{self.server} did not return JSON: check that it is the Kubernetes API") from error
         return found
+
+
+def _dial(host: str, port: int) -> socket.socket:
+    """Connect to an API server, and return a socket with the usual timeout. Raises OSError."""
+    for timeout in _SHORT_CONNECT_TIMEOUTS:
+        with suppress(TimeoutError):
+            sock = socket.create_connection((host, port), timeout)
+            break
+    else:
+        sock = socket.create_connection((host, port), _TIMEOUT)
+    sock.settimeout(_TIMEOUT)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock
 
 
 def expected_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
