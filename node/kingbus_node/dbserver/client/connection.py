@@ -50,6 +50,7 @@ from kingbus_node.dbserver.errors import (
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.util import keepalive, pem, runtime, text_files
 from kingbus_node.util.addresses import Address, PinnedAddress
+from kingbus_node.util.name_lookup import look_up
 from kingbus_node.util.server_text import cut_error
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.wakeup import Wakeup
@@ -802,7 +803,7 @@ def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
     """Resolve the endpoint, without caching, and connect to the first address that responds."""
     host = endpoint.ip if isinstance(endpoint, PinnedAddress) else endpoint.host
     try:
-        addresses = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
+        addresses = look_up(host, endpoint.port)
     except OSError as error:
         raise Disconnected(f"cannot resolve the server's name {endpoint.host!r}: {error}") from error
     problem = "no address"
