@@ -36,3 +36,15 @@ def test_dns_lookup_times_out_at_the_deadline(monkeypatch: pytest.MonkeyPatch) -
         handshake.connect("node-2.example:1", time.monotonic() + 0.5, lambda _: None)
     assert asked.is_set()
     over.set()
+
+
+def test_dns_lookup_that_hangs_gives_way_to_the_last_result(monkeypatch: pytest.MonkeyPatch) -> None:
+    over = threading.Event()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        found = socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
+        for lookup in (lambda *_, **__: found, lambda *_, **__: over.wait(60) and []):
+            monkeypatch.setattr(socket, "getaddrinfo", lookup)
+            with handshake.connect(f"node-3.example:{port}", time.monotonic() + 30, lambda _: None) as connection:
+                assert connection.getpeername() == ("127.0.0.1", port)
+    over.set()

@@ -5,6 +5,7 @@ Input from an unauthenticated peer is checked before memory is allocated for it.
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import ssl
 import time
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import Address, is_ip_address
 from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.threads import in_thread
 from kingbus_node.util.tls_errors import clear_tls_errors
@@ -24,6 +25,10 @@ if TYPE_CHECKING:
 
 CONNECT_SECONDS = 3.0
 KEEPALIVE_SECONDS = 5
+_SLOW_LOOKUP_SECONDS = 0.1
+
+_last_results: dict[Address, Sequence[tuple[Any, ...]]] = {}
+"""The addresses that each peer's name last had."""
 
 
 class EmptyConnectionError(RaftError):
@@ -66,16 +71,35 @@ def _resolve(parsed: Address, deadline: float) -> Sequence[tuple[Any, ...]]:
     """Resolve a host name by `deadline`. Raises OSError.
 
     The lookup runs in its own thread, because getaddrinfo has no timeout. It blocks for half a minute if a DNS server
-    is down, and this node would not notice meanwhile that its peer is back.
+    is down, and this node would not notice meanwhile that its peer is back. That server may also have been lost with
+    the source's host, so a slow lookup gives way to the last result. The handshake shows if that is another node.
     """
     try:
-        future = in_thread("raft-name", lambda: socket.getaddrinfo(parsed.host, parsed.port, type=socket.SOCK_STREAM))
+        future = in_thread("raft-name", lambda: _look_up(parsed))
     except RuntimeError as error:  # the thread limit is temporary
         raise OSError(f"cannot start a DNS lookup for {parsed.host}: {error}") from error
+    last = _last_results.get(parsed)
     try:
-        return future.result(_time_left(deadline))
+        return future.result(_time_left(deadline) if last is None else _SLOW_LOOKUP_SECONDS)
     except TimeoutError as error:
-        raise TimeoutError(f"DNS lookup for {parsed.host} timed out") from error
+        if last is None:
+            raise TimeoutError(f"DNS lookup for {parsed.host} timed out") from error
+        return last
+
+
+def _look_up(parsed: Address) -> Sequence[tuple[Any, ...]]:
+    found = socket.getaddrinfo(parsed.host, parsed.port, type=socket.SOCK_STREAM)
+    if not is_ip_address(parsed.host):
+        _last_results[parsed] = found
+    return found
+
+
+def look_up_early(address: str) -> None:
+    """Start to resolve the name of a peer that has connected to this node, so that there is a last result for it."""
+    with contextlib.suppress(ValueError, RuntimeError):  # an invalid address, or the thread limit
+        parsed = Address.parse(address)
+        if not is_ip_address(parsed.host):
+            in_thread("raft-name", lambda: _look_up(parsed))
 
 
 def tune(connection: socket.socket, timeout: float) -> None:

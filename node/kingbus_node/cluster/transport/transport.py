@@ -505,6 +505,7 @@ class Transport:
 
         def proceed() -> None:
             attempt.release()
+            handshake.look_up_early(remote.sender)
             self._on_link(_finish_link(half.peer, half.local, remote.link, half.control, connection))
 
         return proceed
