@@ -2,7 +2,8 @@
 
 Only the address changes. A replica that is connected to a working node, or was stopped by hand, is left alone.
 An address that no node advertises is taken for a load balancer or a Kubernetes Service, which finds a node by itself:
-the replica only reconnects there, and moves to a node only if that fails while the candidate is needed.
+the replica only reconnects there, and moves to a node only if that fails while the candidate is needed. But a Service
+leads to a host without power for most of a minute, so a needed candidate that may be waiting there moves at once.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from kingbus_node.dbserver.errors import ServerError, StillStopping
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
+from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.topology import Topology
@@ -68,6 +70,7 @@ class Repointer:
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
         self._waits: dict[Address, _Wait] = {}
+        self._bypassed: dict[Address, LeaderTerm] = {}  # when each replica was last taken off its load balancer
 
     def check(
         self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: PolledServer, *, urgent: bool
@@ -77,6 +80,8 @@ class Repointer:
         slow to stop is not waited for: call this again.
         """
         lock = self._topology.repoint_lock(endpoint)
+        if urgent and self._bypassed.get(endpoint) is not leader_term and _may_wait_at_dead_node(seen, status):
+            return self._bypass_load_balancer(leader_term, endpoint)
         if not seen.is_stranded(endpoint, status):
             self._waits.pop(endpoint, None)
             self._topology.clear_repoint_failure(endpoint)
@@ -116,6 +121,26 @@ class Repointer:
                 lock.release()
         return True
 
+    def _bypass_load_balancer(self, leader_term: LeaderTerm, endpoint: Address) -> bool:
+        """Connect a replica straight to a node, if a new poll confirms the need. Return whether that was tried.
+        It happens once in a term, because the replica may only be slow, and may reach no node directly.
+        """
+        lock = self._topology.repoint_lock(endpoint)
+        if not lock.acquire(blocking=False):
+            return False
+        try:
+            with self._topology.connect_for_changes(endpoint) as server:
+                status = server.poll()
+                if not _may_wait_at_dead_node(self._topology.observe(), status):
+                    return False
+                self._bypassed[endpoint] = leader_term
+                repoint(self._topology, leader_term, endpoint, server, urgent=True, nodes_first=True)
+        except (ServerError, CommandRejected) as error:  # if it is stranded now, the next check takes over
+            logger.warning("could not connect %s straight to a node: %s", endpoint, error)
+        finally:
+            lock.release()
+        return True
+
     def _report_stopping(self, endpoint: Address, waiting: str) -> None:
         self._topology.note_repoint_failure(endpoint, f"waiting to repoint {endpoint}: {waiting}")
 
@@ -127,10 +152,32 @@ def _can_leave_dead_node(seen: Observation, endpoint: Address, status: PolledSer
     return bool(addresses_to_try(seen, endpoint, status.upstream.address, {}, urgent=False))
 
 
+def _may_wait_at_dead_node(seen: Observation, status: PolledServer) -> bool:
+    """Return whether a replica lacks transactions and applies none, behind a load balancer one of whose nodes is down.
+    It would take a minute (replica_net_timeout) to notice that its node has lost power.
+    """
+    upstream = status.upstream
+    log_gtids = seen.state.executed
+    if upstream is None or upstream.receiver is not Receiver.CONNECTED or upstream.channels > 1:
+        return False
+    if upstream.address in seen.nodes or all(seen.nodes.values()) or not seen.replicates_here(status):
+        return False
+    if not seen.is_managed or log_gtids is None or log_gtids.flavor is not status.dialect.flavor:
+        return False
+    return not status.gtids.committing and bool(unapplied_gtids(status, log_gtids))
+
+
 def repoint(
-    topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer, *, urgent: bool
+    topology: Topology,
+    leader_term: LeaderTerm,
+    endpoint: Address,
+    server: ManagedServer,
+    *,
+    urgent: bool,
+    nodes_first: bool = False,
 ) -> None:
     """Connect a replica to the first address that works. If none does, restore its own and raise CommandRejected.
+    With `nodes_first`, its own address is tried last.
     After StillStopping, it can be called again. The caller holds `Topology.repoint_lock`.
     """
     upstream = server.upstream()
@@ -141,7 +188,10 @@ def repoint(
         mark_repointing(topology, leader_term, endpoint, repointing=True)
     home = (own_upstream(topology.metadata, endpoint) or upstream).address
     failures = []
-    for address in addresses_to_try(topology.observe(), endpoint, home, topology.hung_at, urgent=urgent):
+    addresses = addresses_to_try(topology.observe(), endpoint, home, topology.hung_at, urgent=urgent)
+    if nodes_first:
+        addresses.sort(key=lambda address: address == home)
+    for address in addresses:
         leader_term.check()
         try:
             server.repoint(address, topology.deadline)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 from copy import copy
+from dataclasses import replace
 
 import pytest
 from unit.failover.leader import Leader, member
-from unit.failover.observations import DB1, DB2, observation, replica
+from unit.failover.observations import DB1, DB2, gtids, observation, replica
 
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.errors import StillStopping
 from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
 from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
@@ -161,3 +163,24 @@ def test_repointing_remembers_an_address_that_hung():
         with pytest.raises(StillStopping):
             repoint(leader, leader.term, DB2, leader.server, urgent=True)
     assert tried == ["balancer", "n3"]
+
+
+@pytest.mark.parametrize(
+    ("held", "is_node_up", "urgent", "hosts"),
+    [
+        pytest.param(ServerGtids(gtids(9)), False, True, ["n3"], id="it lacks a transaction, and a node is down"),
+        pytest.param(ServerGtids(gtids(10)), False, True, [], id="it has the whole log"),
+        pytest.param(ServerGtids(gtids(9), committing=gtids(1)), False, True, [], id="it is applying"),
+        pytest.param(ServerGtids(gtids(9)), True, True, [], id="all nodes are up"),
+        pytest.param(ServerGtids(gtids(9)), False, False, [], id="the source works"),
+    ],
+)
+def test_needed_replica_behind_a_load_balancer_moves_to_the_leader_once(held, is_node_up, urgent, hosts):
+    leader, tried = Leader({}), []
+    leader.members[1] = member("n1", reachable=is_node_up)
+    leader.server.status = replace(replica("balancer", "Yes", errno=0), gtids=held)
+    leader.server.repoint = lambda address, _deadline: tried.append(address.host)
+    repointer = Repointer(leader)
+    for _ in range(2):
+        repointer.check(leader.term, leader.observe(), DB2, leader.server.status, urgent=urgent)
+    assert tried == hosts
