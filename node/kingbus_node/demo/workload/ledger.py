@@ -41,9 +41,11 @@ class Ledger:
         direct: Sequence[int] = (),
         host: str = "127.0.0.1",
         pause: float = 0.005,
+        timeout: float = 120.0,
     ) -> None:
-        """`pause` is the seconds between two appends of a client."""
+        """`pause` is the seconds between two appends of a client. After `timeout` seconds of silence, it reconnects."""
         self.pause = pause
+        self._timeout = timeout
         self._user = user
         self._host = host
         self._ports = [app_port] * clients + list(direct)
@@ -142,14 +144,20 @@ class Ledger:
 
     def _connect(self, port: int) -> Connection[Cursor]:
         with ExitStack() as on_failure:
-            sock = on_failure.enter_context(socket.create_connection((self._host, port), _CONNECT_SECONDS))
+            timeout = min(self._timeout, _CONNECT_SECONDS)
+            sock = on_failure.enter_context(socket.create_connection((self._host, port), timeout))
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             # A proxy may accept a connection and never connect it. PyMySQL's own connect_timeout does not cover the
             # wait for the server's greeting.
             sock.recv(1, socket.MSG_PEEK)
             on_failure.pop_all()
         connection = pymysql.connect(
-            user=self._user, password="", autocommit=True, read_timeout=120, ssl_disabled=True, defer_connect=True
+            user=self._user,
+            password="",
+            autocommit=True,
+            read_timeout=self._timeout,
+            ssl_disabled=True,
+            defer_connect=True,
         )
         connection.connect(sock)
         return connection
