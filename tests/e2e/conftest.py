@@ -11,8 +11,10 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+from support.object_stores.object_store import ObjectStore
 from support.testbeds.fixtures import Pool
 
+from e2e.database_chart import Database
 from e2e.helpers import KubectlError, Machine, Release, Sandbox, create_namespace, environment, kubectl
 
 collect_ignore_glob = [] if os.environ.get("KINGBUS_E2E") else ["test_*.py"]
@@ -107,6 +109,16 @@ def running(stage: Sandbox) -> Sandbox:
     stage.add_replica()
     stage.assert_converges()
     return stage
+
+
+@pytest.fixture
+def database(empty: Sandbox, image: str, tmp_path: Path) -> Iterator[Database]:
+    """A release of the chart kingbus-mysql, with an object store. It is not installed yet."""
+    store = ObjectStore(tmp_path / "store").start().with_bucket()
+    try:
+        yield Database(empty, tmp_path, image, store)
+    finally:
+        store.stop()
 
 
 @pytest.fixture(scope="session")

@@ -17,12 +17,14 @@ from kingbus_node.demo.workload.ledger import Ledger
 
 PAUSE = 0.5
 """Seconds without a commit that count as a pause."""
+_TIMEOUT = 1.0
+"""Seconds after which a client reconnects. A host without power closes no connection."""
 
 
 def main(host: str, user: str) -> None:
     commits = 0
     committed_at = 0.0
-    with Ledger(3306, user, clients=4, host=host, pause=0.02) as ledger:
+    with Ledger(3306, user, clients=4, host=host, pause=0.02, timeout=_TIMEOUT) as ledger:
         while not select.select([sys.stdin], [], [], 0.005)[0]:
             if ledger.evidence["OK"] == commits:
                 continue

@@ -3,90 +3,17 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 
 import pymysql
 import pytest
-import yaml
-from support import outputs
-from support.manual.documents import blocks
-from support.object_stores.object_store import ObjectStore
 
-from e2e.helpers import Sandbox, drained, environment, items
-from e2e.restore_pods import MYSQL_IMAGE
-from e2e.shop import SCHEMA, Application, Shop
+from e2e.database_chart import Database
+from e2e.helpers import drained
+from e2e.shop import SCHEMA
 from kingbus_operator.planning.observed import dig
 
-PAGE = "docs/tasks/kubernetes-run-mysql.md"
 SERVERS = [f"shop-mysql-{number}" for number in range(3)]
-
-
-class Database(Shop):
-    """The release `shop`. `values` are those that the next Helm command gets."""
-
-    def __init__(self, stage: Sandbox, directory: Path, image: str, store: ObjectStore) -> None:
-        stage.name = "shop"
-        super().__init__(stage, directory)
-        self.application = Application(stage, "ledger")
-        self.application.ledger.pause = 0.1
-        address = environment("E2E_ADDRESS")
-        stage.secret("bucket", credentials=Path(str(store.settings()["credentials_file"])).read_text())
-        self.values = {
-            "image": _image_values(MYSQL_IMAGE),
-            "kingbus": {"image": _image_values(image), "spec": {"storage": {"size": "1Gi"}}},
-            "storage": {"size": "1Gi"},
-            "resources": {"requests": {"cpu": "100m", "memory": "512Mi"}},
-            "myCnf": "innodb_buffer_pool_size = 128M",
-            "spread": "Preferred",  # there are two hosts
-            "application": {"database": "my_shop", "user": "shop"},
-            "archive": {
-                "url": "s3://binlogs/shop",
-                "endpoint": f"http://{address}:{stage.pool.proxy(store.port, address).port}",
-                "credentialsSecretRef": {"name": "bucket"},
-                "backups": {"schedule": "@yearly"},
-            },
-        }
-
-    def helm(self, verb: str, **changes: object) -> None:
-        """Install or upgrade the release, and wait for its pods and for protection."""
-        self.values |= changes
-        (self.directory / "values.yaml").write_text(yaml.safe_dump(self.values))
-        self.shell.run(f"helm {verb} shop deploy/helm/kingbus-mysql -f values.yaml")
-        self.wait_settled()
-
-    def wait_settled(self) -> None:
-        self.shell.run("kubectl rollout status statefulset/shop-mysql --timeout=12m")
-        outputs.check(PAGE, "## Check the result", self.shell.run(*blocks(PAGE, "## Check the result")))
-        self.stage.wait(lambda: self.stage.condition("Reconciling").get("reason") == "Finished", "the rollout to end")
-
-    def secrets(self) -> dict[str, object]:
-        generated = items("secrets", self.stage.namespace, "app.kubernetes.io/part-of=kingbus,!app.kubernetes.io/name")
-        return {str(dig(one, "metadata", "name")): one["data"] for one in generated}
-
-    def routed_pod(self) -> object:
-        """Return the pod that the source's EndpointSlice names."""
-        return dig(self.stage.get("endpointslice", "shop-source"), "endpoints", 0, "targetRef", "name")
-
-    def assert_no_commit_is_lost(self) -> None:
-        self.application.wait_writing()
-        self.stage.wait(lambda: self.routed_pod() == self.source(), "the status and the Service to name the source")
-        assert self.lost_commits(self.application.ledger.confirmed, self.source()) == []
-
-
-def _image_values(image: str) -> dict[str, str]:
-    repository, _, tag = image.rpartition(":")
-    return {"repository": repository, "tag": tag}
-
-
-@pytest.fixture
-def database(empty: Sandbox, image: str, tmp_path: Path) -> Iterator[Database]:
-    store = ObjectStore(tmp_path / "store").start().with_bucket()
-    try:
-        yield Database(empty, tmp_path, image, store)
-    finally:
-        store.stop()
 
 
 @pytest.mark.timeout(2400)

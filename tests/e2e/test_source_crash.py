@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import signal
-import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -19,40 +15,11 @@ from e2e import pod_writer
 from e2e.helpers import Machine, Sandbox
 from e2e.restore_pods import MYSQL_IMAGE
 from e2e.shop import SCHEMA, Shop
+from e2e.timed_writer import Writer, describe_timeline, writing
 from kingbus_node.dbserver.parallel_apply import MYSQL_WORKERS
 from kingbus_operator.planning.observed import dig
 
 SERVERS = "mysql-0", "mysql-1"
-
-
-class Writer:
-    """The output of `pod_writer`, which writes through the source's Service."""
-
-    def __init__(self, output: Path) -> None:
-        self._output = output
-
-    def _values(self, key: str) -> list:
-        lines = self._output.read_text().split("\n")[:-1]
-        return [entry[key] for entry in map(json.loads, lines) if key in entry]
-
-    def resumed_after(self, moment: float) -> float | None:
-        return next((at for at in self._values("resumed_at") if at > moment), None)
-
-    def confirmed(self) -> dict[int, int]:
-        (confirmed,) = self._values("confirmed")
-        return dict(confirmed)
-
-
-@contextmanager
-def writing(shop: Shop) -> Iterator[Writer]:
-    """Run the writer in a Kingbus pod, whose image has all that it needs."""
-    stage, output = shop.stage, shop.directory / "writer.json"
-    program = ["python", "-c", Path(pod_writer.__file__).read_text(), f"{stage.name}-source", "ledger"]
-    command = ["kubectl", "-n", stage.namespace, "exec", "-i", f"{stage.name}-0", "-c", "kingbus", "--", *program]
-    with output.open("w") as file, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file):
-        writer = Writer(output)
-        stage.wait(lambda: writer.resumed_after(0), "the first commit")
-        yield writer
 
 
 @pytest.fixture
@@ -75,7 +42,7 @@ def test_writes_return_after_a_crash_and_none_is_lost(example: Shop, machine: Ma
     for pod in SERVERS:
         assert example.sql(pod, "SELECT @@replica_parallel_workers") == str(MYSQL_WORKERS)
 
-    with writing(example) as writer:
+    with writing(example, "orders-0", "orders-source") as writer:
         for _ in SERVERS:
             timeline = crash_source(example, machine, writer)
             with capsys.disabled():
@@ -101,18 +68,6 @@ def crash_source(shop: Shop, machine: Machine, writer: Writer) -> str:
         is_reported = str(dig(status, "source", "endpoint")).startswith(f"{shop.source()}.")
         return is_reported and dig(status, "protected", "state") == "protected"
 
-    timeline = describe_timeline(stage.log(leader), killed_at, resumed_at)
+    timeline = describe_timeline([stage.log(leader)], "kill -9", killed_at, resumed_at)
     stage.wait(is_protected, "the source to be protected again")
     return timeline
-
-
-def describe_timeline(log: str, killed_at: float, resumed_at: float) -> str:
-    """Return the leader's log lines between a kill and the next commit, each with the seconds since the kill."""
-    lines = [f"{0:6.2f} s  kill -9"]
-    for entry in (json.loads(line) for line in log.splitlines() if line.startswith("{")):
-        logged_at = datetime.fromisoformat(entry["time"]).timestamp()
-        if killed_at <= logged_at <= resumed_at:
-            route = f": {entry['service']} {entry['addresses']}" if "addresses" in entry else ""
-            lines.append(f"{logged_at - killed_at:6.2f} s  {entry['message']}{route}")
-    lines.append(f"{resumed_at - killed_at:6.2f} s  the first commit through the Service")
-    return "\n".join(lines)

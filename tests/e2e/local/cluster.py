@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -92,6 +94,11 @@ class Cluster:
         for node in self.nodes:
             node.remove_cgroups()
         shutil.rmtree(self.directory, ignore_errors=True)
+
+    def power_off(self, node: Node) -> None:
+        """Stop the second node without a last packet. Its kernel would close the connections of killed processes."""
+        node.run("ip", "link", "delete", "eth0")
+        node.kill()
 
     def restart_node(self, node: Node) -> None:
         """Power-cycle a node. Its disks are kept."""
@@ -247,6 +254,20 @@ class Cluster:
             "endpoints": [{"addresses": [CONTROL_PLANE]}],
         }
         self._apply([{**service, "spec": {"clusterIP": _DNS, "ports": ports}}, endpoints])
+
+    @contextmanager
+    def lost_dns_server(self, node: Node) -> Iterator[None]:
+        """Send half of the DNS queries to a node without power, as if it had run a second DNS server."""
+
+        def route_to(*addresses: str) -> None:
+            patch = json.dumps({"endpoints": [{"addresses": [address]} for address in addresses]})
+            self.kubectl("patch", "endpointslice", "kube-dns", "-n", "kube-system", "--type=merge", "-p", patch)
+
+        route_to(CONTROL_PLANE, node.address)
+        try:
+            yield
+        finally:
+            route_to(CONTROL_PLANE)
 
     def _make_volumes(self) -> None:
         """Create the default storage class, and local volumes that every node can reach, like network disks."""
