@@ -382,8 +382,9 @@ def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[P
 def _stuck_pod_problem(pod: PodView, cause: str) -> Problem:
     if not pod.waits_for_own_host:
         return Problem("PodStuck", f"pod {pod.name}", cause=cause)
-    summary = f"pod {pod.name} waits for a host that has no other node of this cluster, because spread is Required"
-    return Problem("PodStuck", summary, cause=cause, advice="Add or uncordon a host, or set spread to Preferred")
+    summary = f"pod {pod.name} needs a host that has no other node of this cluster, because spread is Required"
+    advice = "Add or uncordon a host, or set spread to Preferred"
+    return Problem("PodStuck", summary, cause=cause.removesuffix("."), advice=advice)
 
 
 def _overdue_pod_problem(pod: PodView) -> Problem:

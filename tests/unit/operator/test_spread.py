@@ -40,7 +40,7 @@ def new_on_two_hosts():
 def test_pod_of_a_new_cluster_waits_for_its_own_host_and_says_so():
     world = new_on_two_hosts()
     message = condition(status_of(world), "Degraded")["message"]
-    assert "pod orders-2 waits for a host that has no other node of this cluster" in message
+    assert "pod orders-2 needs a host that has no other node of this cluster" in message
     assert "set spread to Preferred" in message
 
     world.hosts = THREE_HOSTS
