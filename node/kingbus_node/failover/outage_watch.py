@@ -47,6 +47,7 @@ _REACH_RPC: Final = "reach"
 _QUESTION: Final = "outage-question"  # the name of a thread that asks a node or a server
 _INTERVAL: Final = 0.1
 _MAX_LOGIN_TIMEOUT: Final = 2.0
+_SILENT_HOST_TIMEOUT: Final = 0.5  # for a login to a host that has already missed a probe
 _REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
 _ASK_AGAIN: Final = 1.0
 _ASK_AGAIN_SLOWLY: Final = 5.0  # failed logins can lock an account
@@ -170,7 +171,10 @@ class OutageWatch:
         self._cluster.membership.transfer(voter.name, runtime.monotonic() + _TRANSFER_TIMEOUT)
 
     def _recheck_nodes(self, leader_term: LeaderTerm) -> None:
-        """Keep a node's priority from making it the leader again until it reaches the source."""
+        """Keep a node's priority from making it the leader during a failover, or while it cannot reach the source."""
+        if self._is_failover_under_way():  # the next leader would repeat the questions, and part of the wait
+            self._cluster.ignore_priorities(frozenset(member.address for member in self._cluster.members()))
+            return
         cut_off = frozenset(self._topology.metadata.cut_off_nodes)
         self._cluster.ignore_priorities(cut_off)
         if not cut_off or runtime.monotonic() < self._recheck_at or not (reader := self._ingest.status()).is_receiving:
@@ -185,6 +189,10 @@ class OutageWatch:
 
         self._recheck_at = runtime.monotonic() + _ASK_AGAIN_SLOWLY
         in_thread(_QUESTION, recheck)
+
+    def _is_failover_under_way(self) -> bool:
+        is_waiting = self._source is not None and self._topology.config.source.failover.mode == "automatic"
+        return is_waiting or self._topology.metadata.promotion is not None
 
     def _ask_candidate(self, seen: Observation) -> None:
         """Let a candidate try until it fails once. An attempt can take seconds, for which a promotion would wait."""
@@ -226,6 +234,8 @@ class OutageWatch:
         settings = self._topology.settings()
         started = runtime.monotonic()
         timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.patience)
+        if self._topology.observe().host_silence is not None:
+            timeout = min(timeout, _SILENT_HOST_TIMEOUT)
         try:
             with self._topology.connections.as_reader(endpoint, settings, timeout) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:

@@ -80,8 +80,9 @@ class Node:
     def info_of(self, name):
         return {INFO_SERVE: str(Address(name, 3306))}
 
-    def ignore_priorities(self, _names):
-        """All nodes have one priority."""
+    def ignore_priorities(self, names):
+        """Only note them: all nodes have one priority."""
+        self.ignored_priorities = names
 
     def transfer(self, name, _deadline):
         self.world.raft.transfer(self, self._peer(name))

@@ -92,6 +92,26 @@ def test_source_that_one_voter_still_hears_is_kept(world):
     assert world.metadata.promotion_count == 0
 
 
+@simulated(BOTH, mode="automatic")
+def test_leader_that_alone_is_cut_off_hands_over_after_the_short_wait(world):
+    world.set_waits(**NEW_CLUSTER)
+    former = world.leader
+    world.cut(world.db1.name, [former])
+    world.wait(lambda: world.leader not in (None, former), 4.5)
+    world.commit()
+    assert world.metadata.promotion_count == 0
+
+
+@simulated(mode="automatic")
+def test_no_priority_moves_the_leader_during_a_failover(world):
+    world.set_waits(**NEW_CLUSTER | {"host_down_after": None})
+    lose(world, world.db1)
+    world.sleep(4.5)
+    assert world.leader.ignored_priorities == {node.name for node in world.nodes}
+    world.seconds_until_replaced(world.db1)
+    world.wait(lambda: not world.leader.ignored_priorities)
+
+
 @simulated(mode="automatic")
 def test_silence_that_only_a_minority_can_confirm_keeps_the_long_wait(world):
     world.set_waits(**NEW_CLUSTER)
