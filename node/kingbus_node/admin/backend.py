@@ -206,7 +206,7 @@ class NodeBackend:
             users_error=self.users_file.problem(),
             supports_filters=True,
             supports_keep_table_ids=True,
-            supports_priorities=True,
+            supports_placement=True,
             failover=config.source.failover.mode,
             servers=() if outlook is None else outlook.servers,
             next_failover=None if outlook is None else outlook.next_failover,

@@ -511,7 +511,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "unreadable": "Why this node cannot read binlogs from the archive; empty if it can.",
         "users_error": "Why this node rejected its changed users file; empty if it did not.",
         "supports_filters": "This node accepts `tables` and `uncompress_events` in its users file.",
-        "supports_priorities": "This node accepts `placement`, `source.failover.priorities` and `manual_only`.",
+        "supports_placement": "This node accepts `placement`, and `priorities`, `manual_only` and `host_down_after` in "
+        "`source.failover`.",
         "supports_keep_table_ids": "This node accepts `keep_table_ids` in its users file.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
         "servers": "The managed servers; empty if `source.failover` is not configured.",

@@ -132,7 +132,7 @@ class Status:
     users_error: Text = ""
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
-    supports_priorities: bool = False
+    supports_placement: bool = False
     query_connections: QueryConnections | None = None
     failover: str = "off"
     servers: Sequence[ServerHealth] = ()

@@ -42,7 +42,7 @@ _TRANSFER_TIMEOUT: Final = 10.0
 
 @dataclass(slots=True)
 class _Watch:
-    """What a leader has seen in its term. The times are those of `time.monotonic`, by the nodes' addresses."""
+    """A leader's observations in its term. The times are those of `time.monotonic`, by the nodes' addresses."""
 
     settled_promotions: int  # the number of the last promotion that had ended when the term began
     earlier_index: int = 0  # the commit index in the previous round

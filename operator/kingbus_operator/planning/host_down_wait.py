@@ -5,14 +5,12 @@ An upgrade of the database chart adds that field, also while the pods' update is
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from typing import Final
 
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.planning.observed import Observed
 
-_FIRST_RELEASE: Final = (0, 6)
 _KEY: Final = "host_down_after:"
 
 
@@ -26,16 +24,11 @@ def without_unknown_wait(cluster: Cluster, observed: Observed, live_configuratio
 
 
 def _nodes_accept_wait(cluster: Cluster, observed: Observed, live_configuration: str) -> bool:
-    versions = [pod.node.version for pod in observed.pods if pod.node is not None]
-    if not all(map(_knows_wait, versions)):
+    nodes = [pod.node for pod in observed.pods if pod.node is not None]
+    if not all(node.supports_placement for node in nodes):
         return False
     if _KEY in live_configuration:  # it must stay while a host is down, and its node does not respond
         return True
     if observed.statefulset is None and not observed.pods:
         return cluster.spec.image is None  # the operator's own image
-    return 0 < len(versions) == len(observed.pods)
-
-
-def _knows_wait(version: str | None) -> bool:
-    release = re.match(r"(\d{1,9})\.(\d{1,9})", version or "")
-    return release is not None and (int(release[1]), int(release[2])) >= _FIRST_RELEASE
+    return 0 < len(nodes) == len(observed.pods)

@@ -170,6 +170,7 @@ class NodeView:
     awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
+    supports_placement: bool = False  # and ``host_down_after``
     config: ConfigView | None = None  # None for an earlier release, which reads its file only when it starts
     servers: tuple[ServerView, ...] = ()
     ignores_reads: bool = False  # it manages servers, but is of a release that does not route reads

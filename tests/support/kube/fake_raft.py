@@ -108,7 +108,7 @@ class FakeRafts:
             awaited_voters=raft.expected_voters,
             supports_filters=True,
             supports_keep_table_ids=True,
-            supports_priorities=True,
+            supports_placement=True,
         )
 
     # Commands. They raise RefusedError.

@@ -16,7 +16,6 @@ from dataclasses import dataclass, field, replace
 
 from support.kube.fake_raft import Disk, FakeRaft, FakeRafts, RefusedError
 
-from kingbus_node import __version__
 from kingbus_operator.api.types import Cluster, Json, Spec
 from kingbus_operator.build.common import (
     CLUSTER_LABEL,
@@ -169,8 +168,8 @@ class Model:
     """Templates whose pods receive nothing from the source when they lead, as with a wrong password."""
     reloads: bool = False
     """Whether the nodes reload their file, unlike those of earlier releases."""
-    versions: dict[int, str] = field(default_factory=dict)
-    """The versions of the nodes that run another release, by ordinal."""
+    earlier_nodes: set[int] = field(default_factory=set)
+    """The ordinals of the nodes whose release knows no placement."""
     hosts: tuple[str, ...] = ("host-a",)
     """The hosts on which pods are scheduled."""
     history: list[Action] = field(default_factory=list)
@@ -241,8 +240,8 @@ class Model:
     def _node_view(self, ordinal: int) -> NodeView:
         source = SourceView("db:3306", "connected", configured=self.endpoints, settings=dict(self.settings))
         view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
-        version = self.versions.get(ordinal, __version__)
-        return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config, version=version)
+        view = replace(view, supports_placement=ordinal not in self.earlier_nodes)
+        return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config)
 
     def _reachable(self) -> Mapping[str, Disk]:
         alive = {name(ordinal): self.claims[ordinal].incarnation for ordinal, pod in self.pods.items() if pod.alive}

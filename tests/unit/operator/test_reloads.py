@@ -132,7 +132,7 @@ def has_host_down_wait(world):
 
 def test_host_down_wait_is_kept_from_nodes_of_an_earlier_release():
     world = changed(source(hostDownAfter="2.5s"))
-    world.versions = {0: "0.5.0"}
+    world.earlier_nodes = {0}
     world.settle()
     assert not has_host_down_wait(world)
 
@@ -140,7 +140,7 @@ def test_host_down_wait_is_kept_from_nodes_of_an_earlier_release():
     world.reconcile()
     assert not has_host_down_wait(world)
 
-    world.versions = {}
+    world.earlier_nodes = set()
     world.settle()
     assert (has_host_down_wait(world), world.actions(RestartPod)) == (True, [])
 

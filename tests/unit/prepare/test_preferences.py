@@ -83,7 +83,7 @@ def test_preferences_are_refused_before_any_change(files, reads_only, refusal):
     deployment = context.cluster.change.return_value.__enter__.return_value
     deployment.files = files
     deployment.clients.return_value = {
-        name: MagicMock(**{"status.return_value.supports_priorities": name == "a"}) for name in "ab"
+        name: MagicMock(**{"status.return_value.supports_placement": name == "a"}) for name in "ab"
     }
     request = AddCandidateRequest(SERVER, FillOptions(), reads_only=reads_only, preferences=Preferences(priority=1))
     with pytest.raises(OperationError, match=refusal):

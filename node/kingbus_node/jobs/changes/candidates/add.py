@@ -262,7 +262,7 @@ class _Addition:
         if not preferences.needs_new_keys:
             return
         clients = self._deployment.clients()
-        if earlier := [name for name, client in clients.items() if not client.status(local=True).supports_priorities]:
+        if earlier := [name for name, client in clients.items() if not client.status(local=True).supports_placement]:
             raise OperationError(
                 f"the release on {', '.join(earlier)} knows no zones, priorities or manual-only candidates. Nothing "
                 "was changed",
