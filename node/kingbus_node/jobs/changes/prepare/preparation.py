@@ -44,7 +44,7 @@ from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_file_lines
 from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
-from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
+from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers, refuse_second_name
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.changes.prepare.short_waits import plan_short_waits
 from kingbus_node.jobs.changes.prepare.undo_format import undo_format_note
@@ -136,6 +136,10 @@ def prepare_servers(context: JobContext, request: PrepareRequest, files: Cluster
         contextlib.ExitStack() as stack,
         naming(request.source),
     ):
+        listed = files.config.source.servers if files.exists else ()
+        for server in servers[1:]:
+            if server.address not in listed:
+                refuse_second_name(server, [address for address in listed if address not in addresses], login)
         preparation = _Preparation(request, files, servers, lambda one: open_replica(one, login, observer, stack))
         if failover or request.gtids:
             preparation.find_cluster(context.client)

@@ -67,6 +67,27 @@ def open_servers(
         yield servers
 
 
+def refuse_second_name(server: ServerPlan, listed: Sequence[Address], login: Login) -> None:
+    """Refuse a new candidate that is one of the `listed` servers: under two names, it could be promoted under neither.
+
+    A lock tells them apart, because a new server may still have another's server_id. A listed server that is down, or
+    does not know `login`, is skipped. Raises OperationError.
+    """
+    mark = f"{_LOCK}_{secrets.token_hex(8)}"
+    with naming(server.address):
+        get_lock(server.session, mark, 0)
+    for address in listed:
+        holder = ""
+        with contextlib.suppress(ServerError), contextlib.closing(login.connect(address)) as connection:
+            holder = connection.value(f"SELECT IS_USED_LOCK('{mark}')")
+        if holder:
+            raise OperationError(
+                f"{server.address} is already listed as {address}. Nothing was changed",
+                Reason.IN_USE,
+                advice=f"Use the name {address}",
+            )
+
+
 def open_replica(address: Address, login: Login, observer: Observer, stack: contextlib.ExitStack) -> ServerPlan:
     """Return an empty plan for a server whose settings are to change. `stack` closes it. Raises OperationError."""
     with naming(address):
