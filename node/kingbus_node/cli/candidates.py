@@ -107,14 +107,15 @@ def add_candidate(
     semi-sync acknowledgement.
 
     To change a candidate's zone or priority, or whether it is manual-only, run the command again with that option.
+    That also works for the source.
 
     If the command is interrupted, run it again. If manual steps remain, such as editing my.cnf, it lists them and exits
     with 3.
     """
     if fill.discard_unlogged and not replace:
         raise click.UsageError("--discard-unlogged needs --replace")
-    if zone is not None and not zone.strip():
-        raise click.UsageError("--zone needs the name of a zone")
+    if zone is not None and (not zone.strip() or "=" in zone or "," in zone):
+        raise click.UsageError("--zone needs only the name of a zone, such as --zone west")
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import add
         from kingbus_node.jobs.changes.candidates.preferences import Preferences

@@ -167,6 +167,11 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     reader.type("kingbus candidates add db2:3306 --zone west --priority 10 --manual-only")
     assert re.search(rf"(?m)^\S+:{db2.port} +\w+, manual only +10 ", reader.type("kingbus source primary"))
     assert "west" in reader.type("cat cluster/kingbus.yaml")
+    assert "eats is a new zone" in reader.type("kingbus candidates add db1:3306 --zone eats --priority 3")
+    assert {one.port: priority for one, priority in source_settings(reader).failover.priorities.items()}[db1.port] == 3
+    listed = source_settings(reader).servers
+    assert "is already listed as" in failing(reader, f"kingbus candidates add localhost:{db2.port} --priority 5", 1)
+    assert source_settings(reader).servers == listed
 
     assert "is the source" in failing(reader, "kingbus candidates retire db1:3306", 1)
     reader.type("kingbus source promote db3:3306")

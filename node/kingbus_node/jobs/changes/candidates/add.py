@@ -143,6 +143,8 @@ class _Addition:
         if self._request.reads_only:
             self._check_reads_only()
         self._check_preferences()
+        if self._request.preferences != Preferences() and self._is_managed_source():
+            return self._set_preferences_of_source()
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
@@ -151,6 +153,20 @@ class _Addition:
         if self._context.dry_run:
             return self._preview_with_fill(contents)
         return self._add_with_fill(contents)
+
+    def _is_managed_source(self) -> bool:
+        return self._files.config.source.failover.mode != "off" and self._server == read_cluster(self._client).source
+
+    def _set_preferences_of_source(self) -> AddCandidateResult:
+        """Change only the settings. The source's zone counts now, and the others once it is a candidate again."""
+        self._observer.note(f"{self._server} is the source, so only its zone, priority and --manual-only change.")
+        self._set_preferences()
+        return AddCandidateResult([_AGAIN] if self._deployment.apply() else [])
+
+    def _set_preferences(self) -> None:
+        self._files.change_configuration(
+            lambda document: set_preferences(document, self._server, self._request.preferences)
+        )
 
     def _add_with_data(self) -> AddCandidateResult:
         """Add a server that already has the cluster's data, but may replicate from elsewhere or not at all."""
@@ -261,6 +277,9 @@ class _Addition:
             )
         if not preferences.needs_new_keys:
             return
+        zones = self._files.config.placement.zones
+        if preferences.zone and zones and preferences.zone not in zones:
+            self._observer.note(f"Warning: {preferences.zone} is a new zone. The others are {', '.join(zones)}.")
         clients = self._deployment.clients()
         if earlier := [name for name, client in clients.items() if not client.status(local=True).supports_placement]:
             raise OperationError(
@@ -400,9 +419,7 @@ class _Addition:
         with self._session(Job.INSPECT, self._observer) as session:
             own_login = session.login
         if lists_candidates:  # in the same write, so that the nodes never see the server without --manual-only
-            self._files.change_configuration(
-                lambda document: set_preferences(document, self._server, options.preferences)
-            )
+            self._set_preferences()
         request = PrepareRequest(
             read_cluster(self._client).source,
             [self._server],
