@@ -382,7 +382,7 @@ class Observation:
                 reasons.insert(0 if is_cause else len(reasons), doubted)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
             if status.identity.key in (*others, source_identity(self.state)):
-                reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
+                reasons.insert(0, "has the same server_uuid or server_id as another server, perhaps from a copied disk")
         return reasons
 
     def promotable(self) -> list[Address]:

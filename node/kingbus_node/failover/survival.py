@@ -49,7 +49,7 @@ def judge(participants: Sequence[Participant], failover_mode: str) -> Placement:
     elif critical_zones:
         summary, advice = layout.describe_critical("zone", critical_zones)
         if survives == "host":
-            summary += ". That of any one host would not"
+            summary += ". Any one host can be lost"
     else:
         summary, advice = layout.describe(survives)
     return Placement(
@@ -124,7 +124,7 @@ class _Layout:
         first, *others = places
         summary = f"the loss of {level} {first} would stop {self._work}: it has {self._holdings(level, first)}"
         if others:
-            summary += f". So would that of {_either(others)}"
+            summary += f". So would the loss of {_either(others)}"
         moves = dict.fromkeys(move for place in places for move in self._moves(level, place))
         return summary, _capitalized(", and ".join(moves))
 
@@ -176,7 +176,7 @@ class _Layout:
             return f"{loss}. No host is known for {list_some(unknown, 3)}"
         everything = "all nodes" if self._mode == "off" else "all nodes and servers"
         summary = f"{everything} are on one host, whose loss would stop {self._work}"
-        return f"{summary}. That of one process would not" if survives == "process" else summary
+        return f"{summary}. Any one process can be lost" if survives == "process" else summary
 
     def _describe_survival(self, level: _Level) -> str:
         if self._mode == "off":
@@ -206,10 +206,13 @@ class _Layout:
         return f"{self._while_unavailable()}the loss of {loss} would stop {self._work}"
 
     def _while_unavailable(self) -> str:
-        states = [
-            f"{one.member.name} {'cannot be promoted' if one.duty is Duty.CANDIDATE else 'is down'}"
-            for one in self._unavailable
-        ]
+        down = _names([one for one in self._unavailable if one.duty is not Duty.CANDIDATE])
+        unfit = _names([one for one in self._unavailable if one.duty is Duty.CANDIDATE])
+        states = []
+        if down:
+            states.append(f"{_joined(down, 'and')} {'is' if len(down) == 1 else 'are'} down")
+        if unfit:
+            states.append(f"{_joined(unfit, 'and')} cannot be promoted")
         return f"while {' and '.join(states)}, " if states else ""
 
 
@@ -226,4 +229,9 @@ def _capitalized(text: str) -> str:
 
 
 def _either(names: Sequence[str]) -> str:
-    return " or ".join(names)
+    return _joined(names, "or")
+
+
+def _joined(names: Sequence[str], conjunction: str) -> str:
+    """Return "a", "a or b", or "a, b or c"."""
+    return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))

@@ -88,7 +88,7 @@ CANDIDATE_FLAWS = {
     "--no-defaults": candidate(Metadata.exact_boots.to({str(DB2): Boot(7, ignored=True)}), unproven_boot=7),
     "has run with the source's server_id": candidate(SKIPPED),
     "same server_id 1 as the source": candidate(identity=ServerIdentity(1, UUID2)),
-    "was its disk copied": candidate(identity=SOURCE.identity),
+    "perhaps from a copied disk": candidate(identity=SOURCE.identity),
     "that it wrote itself": candidate(WAS_SOURCE, f"{UUID1}:1-10,{UUID2}:1"),
     "is writable": candidate(access=WRITABLE),
     "is being changed by a rewind": candidate(unfinished=True),

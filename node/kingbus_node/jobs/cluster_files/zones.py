@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from kingbus_node.config.values import parse_groups
-from kingbus_node.jobs.cluster_files.files import ClusterFiles, Document
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, Document
 
 
 def add_to_zones(document: Document, zones: Mapping[str, Sequence[str]]) -> None:
@@ -25,6 +25,7 @@ def placement_warnings(files: ClusterFiles) -> list[str]:
     nodes = [address for raft in rafts if (address := raft.advertise or raft.listen) is not None]
     config = files.config
     return [
-        f"placement lists {entry}, but no node or server has such an address. Correct it, unless you add that one later"
+        f"placement lists {entry}, but no node or server has such an address. Correct or remove that entry in "
+        f"{files.directory / CONFIGURATION}, unless you add that one later"
         for entry in config.placement.unmatched([*nodes, *config.source.servers])
     ]
