@@ -40,6 +40,7 @@ from kingbus_node.store.metadata import Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
+from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -49,6 +50,8 @@ _INTERVAL: Final = 0.1
 _MAX_LOGIN_TIMEOUT: Final = 2.0
 _SILENT_HOST_TIMEOUT: Final = 0.5  # for a login to a host that has already missed a probe
 _REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
+_STRAGGLER_TIMEOUT: Final = 0.3
+_ANSWER_INTERVAL: Final = 0.02
 _ASK_AGAIN: Final = 1.0
 _ASK_AGAIN_SLOWLY: Final = 5.0  # failed logins can lock an account
 _TRANSFER_TIMEOUT: Final = 10.0
@@ -65,6 +68,8 @@ _ANSWERS: Final[dict[Found, bool | str]] = {
     Found.SILENCE: False,
 }
 """The responses to `_REACH_RPC`. Nodes of earlier releases never send `_HAS_LEFT`, and read it as False."""
+
+_Question = tuple[MemberStatus, Future[object]]  # a voter, and its coming answer
 
 
 class OutageWatch:
@@ -155,6 +160,8 @@ class OutageWatch:
         others = [voter for voter in voters if voter.reachable and voter.address != self._cluster.address]
         asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in others]
         found = self._look(source)
+        if found is Found.SILENCE:
+            asked = _without_stragglers(asked)
         answers = [(voter, answer.result()) for voter, answer in asked]
         reached = [voter for voter, answer in answers if answer is True]
         # Look again: the source may have come back between this node's attempt and theirs.
@@ -249,6 +256,24 @@ class OutageWatch:
             if isinstance(error, Unanswered) and self._ingest.standby.is_answered(timeout / 4):
                 return Found.SOURCE
             return _classify(error, has_timed_out=runtime.monotonic() - started >= timeout)
+
+
+def _without_stragglers(asked: list[_Question]) -> list[_Question]:
+    """Wait for the answers, but only briefly once a node has reached the source. The link that the leader has lost may
+    also lead to another node, whose answer would then never come.
+    """
+
+    def have_all_answered() -> bool:
+        return all(answer.done() for _, answer in asked)
+
+    def has_one_reached() -> bool:
+        return any(answer.done() and answer.result() is True for _, answer in asked)
+
+    wait_until(lambda: have_all_answered() or has_one_reached(), _REACH_TIMEOUT, _ANSWER_INTERVAL)
+    if not has_one_reached():
+        return asked
+    wait_until(have_all_answered, _STRAGGLER_TIMEOUT, _ANSWER_INTERVAL)
+    return [(voter, answer) for voter, answer in asked if answer.done()]
 
 
 def _tally(source: Address, found: Found, answers: list[object], voters: int) -> Outage:

@@ -92,10 +92,14 @@ def test_source_that_one_voter_still_hears_is_kept(world):
     assert world.metadata.promotion_count == 0
 
 
+@pytest.mark.parametrize("other_node_is_silent", [False, True])
 @simulated(BOTH, mode="automatic")
-def test_leader_that_alone_is_cut_off_hands_over_after_the_short_wait(world):
+def test_leader_that_alone_is_cut_off_hands_over_after_the_short_wait(world, other_node_is_silent):
     world.set_waits(**NEW_CLUSTER)
     former = world.leader
+    if other_node_is_silent:  # it is in the source's site, and the leader has not noticed yet that it is cut off
+        neighbour = next(node for node in world.nodes if node is not former)
+        neighbour._handlers["reach"] = lambda _source: world.sleep(60)
     world.cut(world.db1.name, [former])
     world.wait(lambda: world.leader not in (None, former), 4.5)
     world.commit()
