@@ -21,13 +21,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import NamedTuple
 
 from support.testbeds.long_runs import progress_printer
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
-from stress.hosts.faults import AFTER, FAULTS, HOST_DOWN_AFTER, Fault, Outcome
+from stress.hosts.faults import FAULTS, Fault, Outcome
 from stress.hosts.layouts import ONE_SITE, THREE_SITES
 from stress.hosts.observers import Application, Monitor
 from stress.hosts.rounds import Round
@@ -44,27 +43,20 @@ _PACKAGES = {
 _ALL_FAULTS: Mapping[str, Fault] = {**FAULTS, **SITE_FAULTS}
 
 
-class Case(NamedTuple):
-    """A row of the summary: a fault, and the seconds for which it may stop writes."""
-
-    name: str
-    limit: float
-
-
 class Results:
-    """The pauses and failovers of each case, and the problems after which the run could go on."""
+    """The pauses and failovers of each fault, and the problems after which the run could go on."""
 
     def __init__(self) -> None:
-        self.pauses: dict[Case, list[float]] = defaultdict(list)
-        self.failovers = Counter[Case]()
+        self.pauses: dict[str, list[float]] = defaultdict(list)
+        self.failovers = Counter[str]()
         self.problems: list[str] = []
 
     def show(self) -> None:
         print("\n| fault | rounds | failovers | writes stopped: least, s | median, s | most, s | limit, s |")
         print("|---|" + "---:|" * 6)
-        for case, pauses in sorted(self.pauses.items()):
+        for name, pauses in sorted(self.pauses.items()):
             figures = " | ".join(f"{of(pauses):.1f}" for of in (min, statistics.median, max))
-            print(f"| {case.name} | {len(pauses)} | {self.failovers[case]} | {figures} | {case.limit:g} |")
+            print(f"| {name} | {len(pauses)} | {self.failovers[name]} | {figures} | {_ALL_FAULTS[name].limit:g} |")
         rounds = sum(map(len, self.pauses.values()))
         print(f"\n{rounds} rounds ended healthy, {self.failovers.total()} of them with another source")
         print(*self.problems, sep="\n", flush=True)
@@ -79,9 +71,6 @@ def _shuffled(names: Sequence[str], rng: random.Random) -> Iterator[str]:
 def _play(this: Round, name: str, results: Results) -> None:
     """Inject a fault, heal, and check. A lost commit, or a cluster that does not recover, raises."""
     testbed, fault, ended = this.testbed, _ALL_FAULTS[name], threading.Event()
-    case = Case(name, fault.limit)
-    if fault.has_short_wait and testbed.is_on_probation():
-        case = Case(f"{name}, after two failovers in a row", fault.limit + AFTER - HOST_DOWN_AFTER)
     if testbed.layout is ONE_SITE:
         this.application.write_directly(this.source, ended)
     else:
@@ -95,15 +84,15 @@ def _play(this: Round, name: str, results: Results) -> None:
     ended.set()
     this.check_commits()
     pause, problems = this.longest_pause(), list(this.check_status())
-    if pause > (limit := case.limit + this.slack):
+    if pause > (limit := fault.limit + this.slack):
         problems.append(f"writes stopped for {pause:.1f} s, and the limit is {limit:g} s")
     if fault.outcome in (Outcome.UNNOTICED, Outcome.SOURCE_STAYS) and this.has_failed_over():
         problems.append("a working source was replaced")
     if fault.outcome is Outcome.UNNOTICED and this.dropped_sessions():
         problems.append(f"{this.dropped_sessions()} sessions were dropped")
     testbed.log(f"  FAILED: {'; '.join(problems)}" if problems else f"  writes stopped for {pause:.1f} s")
-    results.pauses[case].append(pause)
-    results.failovers[case] += this.has_failed_over()
+    results.pauses[name].append(pause)
+    results.failovers[name] += this.has_failed_over()
     results.problems += [f"FAILED: {name}: {problem}" for problem in problems]
 
 
@@ -112,7 +101,8 @@ def _run_rounds(testbed: Testbed, args: argparse.Namespace, results: Results) ->
     names = itertools.islice(_shuffled(args.faults, rng), args.rounds or len(args.faults))
     with closing(Application(testbed.apps)) as application, closing(Monitor(testbed)) as monitor:
         for number, name in enumerate(names, start=1):
-            if _ALL_FAULTS[name].outcome is Outcome.LIMITED_FAILOVER and testbed.is_on_probation():
+            fault = _ALL_FAULTS[name]
+            if (fault.outcome is Outcome.LIMITED_FAILOVER or fault.has_short_wait) and testbed.is_on_probation():
                 testbed.log("letting the source take commits for a minute")
                 wait_until(lambda: not testbed.is_on_probation(), 300, "the probation to end", interval=1)
             this = Round(testbed, application, monitor, rng, args.slack)

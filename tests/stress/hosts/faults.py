@@ -187,7 +187,7 @@ class Outcome(Enum):
 class Fault(NamedTuple):
     """`limit`: the seconds for which writes may stop.
 
-    `has_short_wait`: that limit relies on ``host_down_after``, in whose place ``after`` applies on probation.
+    `has_short_wait`: that limit relies on ``host_down_after``, which does not apply on probation.
     """
 
     inject: Callable[[Round], None]
