@@ -65,12 +65,16 @@ def test_manifest_has_priority_and_manual_only(printed, orders, words, candidate
     assert listing["spec"]["source"]["failover"] == {"mode": "Manual", "candidates": candidates, "revision": 5}
 
 
-def test_plugin_refuses_a_zone(kubectl, orders):
+@pytest.mark.parametrize(
+    ("option", "refusal"), [("--zone=a", "leave out --zone"), ("--priority=3", "promotion.N.priority")]
+)
+def test_plugin_refuses_a_zone_and_a_priority_that_belongs_to_the_chart(kubectl, orders, option, refusal):
+    orders["metadata"]["labels"] = {"app.kubernetes.io/name": "kingbus-mysql"}
     kubectl.set_clusters(orders)
     plugin = *not_linux.PYTHON, "from kingbus_node.cli.kubectl import main; main()"
     environment = os.environ | {"PATH": str(kubectl.directory)}
-    refused = run(*plugin, "candidates", "add", "db3", "--zone=a", env=environment, check=False)
-    assert (refused.returncode != 0, "leave out --zone" in refused.stderr) == (True, True)
+    refused = run(*plugin, "candidates", "add", "db3", option, env=environment, check=False)
+    assert (refused.returncode != 0, refusal in refused.stderr) == (True, True)
 
 
 def test_plugin_prints_the_fill_and_the_cluster_also_without_linux(kubectl, orders):

@@ -26,6 +26,12 @@ class Cluster(NamedTuple):
     service: Address  # where replicas reach it
     resource: dict[str, Any]
 
+    @property
+    def is_database_chart(self) -> bool:
+        """Whether the chart kingbus-mysql has created it."""
+        labels = self.resource["metadata"].get("labels") or {}
+        return bool(labels.get("app.kubernetes.io/name") == "kingbus-mysql")
+
 
 def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
     # As the plugin's first request, it shares the terminal, where a credential plugin may ask the user to log in.
