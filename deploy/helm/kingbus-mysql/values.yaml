@@ -32,6 +32,7 @@ promotion: {}
 
 # Required: no two servers share a host, and no two Kingbus nodes do. That needs three hosts, or more for more servers.
 # Preferred: they may, if no other host has room. With either value, they prefer different zones.
+# A change restarts the servers.
 spread: Required
 nodeSelector: {}
 tolerations: []

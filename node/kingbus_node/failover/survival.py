@@ -126,7 +126,12 @@ class _Layout:
         if others:
             summary += f". So would the loss of {_either(others)}"
         moves = dict.fromkeys(move for place in places for move in self._moves(level, place))
-        return summary, _capitalized(", and ".join(moves))
+        advice = _capitalized(", and ".join(moves))
+        if len(self.places(level)) < 3 <= len(self._voters) and any(
+            self._loses_quorum(self.members_in(level, place)) for place in places
+        ):
+            advice += f". That needs a third {level}"
+        return summary, advice
 
     def _holdings(self, level: _Level, place: str) -> str:
         lost = self.members_in(level, place)

@@ -534,7 +534,9 @@ def _healthy_condition(conditions: Sequence[Condition], view: Quorum | None, cav
         text = by_kind["Degraded" if by_kind["Degraded"].holds else "QuorumHealthy"].message
     else:
         state, text = view.node.health or ("healthy", "all is well")
-    if by_kind["Degraded"].holds and state == "healthy":
+    # The leader of a new cluster knows only that voters are missing, and the operator knows why.
+    awaits_stuck_pod = view is not None and view.node.awaited_voters and by_kind["Degraded"].reason == "PodStuck"
+    if by_kind["Degraded"].holds and (state == "healthy" or awaits_stuck_pod):
         state = "degraded"
         text = by_kind["Degraded"].message
     if state == "healthy" and caveat:

@@ -76,11 +76,15 @@ def test_largest_survived_loss_and_its_summary(found, survives, is_at_risk, word
 @pytest.mark.parametrize(
     ("found", "advice"),
     [
-        (judged("a a b", "a a"), "Move kb2 to a host that has no voter, and move db2 to another host"),
-        (judged("a a a", "a b"), "Move kb2, kb3 to hosts that have no voter"),
+        (judged("a a b", "a a c"), "Move kb2 to a host that has no voter"),
+        (
+            judged("a a b", "a a"),
+            "Move kb2 to a host that has no voter, and move db2 to another host. That needs a third host",
+        ),
+        (judged("a a a", "a b"), "Move kb2, kb3 to hosts that have no voter. That needs a third host"),
         (judged("a", "a b"), "Add nodes until three hosts have a voter each"),
         (judged("a b c", "a"), "Add a candidate on another host"),
-        (judged("a/e b/e c/w", "a/e c/w"), "Move kb2 to a zone that has no voter"),
+        (judged("a/e b/e c/w", "a/e c/w"), "Move kb2 to a zone that has no voter. That needs a third zone"),
     ],
 )
 def test_advice_says_what_to_move(found, advice):

@@ -43,6 +43,11 @@ def test_pod_of_a_new_cluster_waits_for_its_own_host_and_says_so():
     assert "pod orders-2 needs a host that has no other node of this cluster" in message
     assert "set spread to Preferred" in message
 
+    seen = world.observed()
+    waiting = {"health": ("degraded", "waiting for 3 voters"), "awaited_voters": 3}
+    seen = replace(seen, pods=[replace(pod, node=pod.node and replace(pod.node, **waiting)) for pod in seen.pods])
+    assert status_of(world, seen)["verdict"].startswith("Degraded: pod orders-2 needs a host")
+
     world.hosts = THREE_HOSTS
     world.settle()
     assert {pod.host for pod in world.pods.values()} == {*THREE_HOSTS}
