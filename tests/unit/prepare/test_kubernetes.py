@@ -81,7 +81,7 @@ def test_priorities_manual_only_and_the_host_down_wait_reach_the_spec(tmp_path):
     for source in (changed, new):
         assert source["endpoints"] == [{"host": "fd00::1", "port": 3307}]
         assert source["failover"]["candidates"] == [{"host": "db2", "port": 3306, "priority": 7, "manualOnly": True}]
-    assert (changed["failover"]["revision"], new["failover"]["hostDownAfter"]) == (1, "2500ms")
+    assert (changed["failover"]["revision"], new["failover"]["hostDownAfter"]) == (1, "2.5s")
 
 
 @pytest.mark.parametrize(("configured", "field"), [(None, None), (1, "1s"), ("0.25s", "250ms"), ("2min", "120s")])

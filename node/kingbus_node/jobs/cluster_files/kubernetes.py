@@ -169,7 +169,7 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     if settings.failover.crashed_after is not None:
         failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
     if settings.failover.host_down_after is not None:
-        failover.setdefault("hostDownAfter", _duration(settings.failover.host_down_after))
+        failover.setdefault("hostDownAfter", f"{settings.failover.host_down_after:g}s")
     candidates = failover.setdefault("candidates", [])
     readers = _addresses(failover.get("readReplicas", ()))
     added_readers = [server for server in settings.failover.read_replicas if server not in readers]
