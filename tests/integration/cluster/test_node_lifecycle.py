@@ -185,13 +185,16 @@ def test_invalid_setting_fails_startup_and_names_key(settings: Settings, words: 
     assert "Traceback" not in output
 
 
-def test_password_is_not_in_log_status_or_arguments(node: NodeProcess) -> None:
-    node.start(ready=False)
+def test_password_is_not_in_log_status_or_arguments(make: Make, tmp_path: Path) -> None:
+    password = "xk3-not-a-word"  # the usual one, "replication", is also a word that status uses
+    password_file = tmp_path / "source-password"
+    password_file.touch(mode=0o600)
+    password_file.write_text(password)
+    node = make({"source": {"password_file": str(password_file)}}).start(ready=False)
     arguments = subprocess.run(
-        ["ps", "-o", "args=", "-p", str(node.pid)], capture_output=True, text=True, check=True
+        ["ps", "-ww", "-o", "args=", "-p", str(node.pid)], capture_output=True, text=True, check=True
     ).stdout
-    exposed = arguments + node.log.read_text() + json.dumps(node.status())
-    assert "replication" not in exposed.replace("kingbus", "")
+    assert password not in arguments + node.log.read_text() + json.dumps(node.status())
 
 
 def test_node_with_data_of_another_cluster_does_not_lead(node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
