@@ -96,6 +96,7 @@ def add(
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     with needs_node_extra():
+        from kingbus_node.jobs.changes.node_accounts import set_up_listed_replica
         from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
         from kingbus_node.jobs.copies.attach import describe_lag
         from kingbus_node.jobs.copies.report import FillReport
@@ -105,7 +106,8 @@ def add(
                 f"{job.directory} has no cluster's files. Name their directory with --to, or give --user and "
                 "--password-file"
             )
-        added = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca, only_check))
+        request = AddReplicaRequest(server, fill, user, password_file, node_ca, only_check)
+        added = add_replica(context, request, lambda session: set_up_listed_replica(context, fill.config, session))
     if job.dry_run or only_check:
         return
     report = added.report

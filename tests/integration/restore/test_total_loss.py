@@ -6,6 +6,7 @@ import json
 import shutil
 from contextlib import contextmanager, nullcontext
 
+import pymysql
 import pytest
 from integration.restore.total_loss import INSERT, ROWS, SHOP, lose_disks, name, start_like_the_example, wait_verdict
 from support.commands import kingbus
@@ -22,6 +23,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 from kingbus_node.demo.waiting import wait_until
 
 PAGE = "docs/tasks/recover-from-total-loss.md"
+NODE_PASSWORDS = {REPLICATION_USER: REPLICATION_PASSWORD, ADMIN_USER: ADMIN_PASSWORD}
 
 
 def is_routed(node, server):
@@ -37,10 +39,10 @@ def lose_volume(server):
 @contextmanager
 def other_passwords(server):
     """Change the passwords of the nodes' accounts outside the binlog. Their sessions stay connected."""
-    passwords = {REPLICATION_USER: REPLICATION_PASSWORD, ADMIN_USER: ADMIN_PASSWORD}
-    server.sql("SET sql_log_bin = 0", *(f"ALTER USER {user} IDENTIFIED BY 'rotated'" for user in passwords))
+    server.sql("SET sql_log_bin = 0", *(f"ALTER USER {user} IDENTIFIED BY 'rotated'" for user in NODE_PASSWORDS))
     yield
-    server.sql("SET sql_log_bin = 0", *(f"ALTER USER {user} IDENTIFIED BY '{old}'" for user, old in passwords.items()))
+    back = (f"ALTER USER {user} IDENTIFIED BY '{old}'" for user, old in NODE_PASSWORDS.items())
+    server.sql("SET sql_log_bin = 0", *back)
 
 
 @pytest.fixture
@@ -105,6 +107,9 @@ def test_database_and_cluster_are_recovered_from_the_bucket(
         account = "--password-file", tmp_path / "password", "--node", f"127.0.0.1:{node.port}"
         with supervised(second) if method == "clone" else nullcontext():
             kingbus(node, "replicas", "add", name(second), *account, *files)
+        # The nodes' open sessions would hide the backup's passwords for a while.
+        for user, password in NODE_PASSWORDS.items():
+            pymysql.connect(host="127.0.0.1", port=second.port, user=user, password=password).close()
         wait_verdict(node, "all is well")  # with failover, that includes protection
         first.sql(INSERT)
         wait_caught_up(first, second)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+from kingbus_node.config.loader import configured_source
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import read_password, read_user
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -27,13 +28,24 @@ def set_up_node_accounts(session: DbaSession, settings: SourceSettings) -> None:
 
 
 def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
-    """Set up the nodes' accounts on a server that was restored for a cluster that waits for it.
-
-    The restore is valid also without the passwords, so if they cannot be read, that is only noted.
-    """
+    """Set up the nodes' accounts on a server that was restored for a cluster that waits for it."""
     # Without a configuration that says how the nodes log in, their accounts are not known.
-    if (settings := context.cluster.source_settings()) is None:
-        return
+    if (settings := context.cluster.source_settings()) is not None:
+        _set_up_if_readable(session, settings)
+
+
+def set_up_listed_replica(context: JobContext, node_file: Path | None, session: DbaSession) -> None:
+    """Set up the nodes' accounts on a new replica that the nodes log in to. Any other keeps those of its copy.
+
+    The settings are those of the `node_file`, if it names a source, or else those of the cluster's directory.
+    """
+    settings = (node_file and configured_source(node_file)) or context.cluster.source_settings()
+    if settings is not None and settings.failover.mode != "off" and session.address in settings.servers:
+        _set_up_if_readable(session, settings)
+
+
+def _set_up_if_readable(session: DbaSession, settings: SourceSettings) -> None:
+    """The copy is valid also without the nodes' passwords, so if they cannot be read, that is only noted."""
     try:
         accounts = [*_node_accounts(settings)]
     except Refused as error:  # this machine cannot read a file with the name or the password of an account

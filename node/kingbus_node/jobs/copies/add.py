@@ -10,7 +10,7 @@ from pathlib import Path
 from kingbus_node.archive.cold import ThawNeededError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import first_login
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
@@ -43,8 +43,13 @@ class AddReplicaResult:
     lag: float = 0.0  # 0 if it has caught up, or else the seconds by which it stays behind the source
 
 
-def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaResult:
-    """Fill an empty server, make it a replica of the cluster, and wait until it has caught up."""
+def add_replica(
+    context: JobContext, request: AddReplicaRequest, finish: Callable[[DbaSession], None]
+) -> AddReplicaResult:
+    """Fill an empty server, make it a replica of the cluster, and wait until it has caught up.
+
+    `finish` is the caller's last step on the server. A dry run leaves it out.
+    """
     fill = request.fill
     if request.password_file is None:
         account = find_account(context.cluster.files(), request.user, None, request.node_ca)
@@ -66,7 +71,8 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
                     "the backup or its binlogs are in cold storage", Reason.BACKUP, advice=advice
                 ) from error
             return AddReplicaResult(None)
-        return AddReplicaResult(replica.add(account), replica.lag)
+        report = replica.add(account, finish=lambda: session.after_changes(lambda: finish(session)))
+        return AddReplicaResult(report, replica.lag)
 
 
 def backup_or_source(
