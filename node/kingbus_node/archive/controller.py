@@ -72,7 +72,7 @@ def sample_coverage(previous: Coverage, source: SourceStatus, last_index: int, w
         confirmed = max(confirmed, min(now, source.clock) - source.confirmed_age)
     until = now - (source.lag_seconds or 0.0)
     if not source.is_receiving or source.lag_seconds is None:
-        until = min(until, max(confirmed, written))
+        until = min(until, max(confirmed, float(written)))
     is_relayed = previous.is_relayed if source.identity is None else source.relays
     return Coverage(last_index, until, confirmed, is_relayed)
 
