@@ -39,3 +39,9 @@ def test_source_counts_as_a_relay_until_another_is_seen():
     stopped = sample_coverage(relayed, SourceStatus(SourceState.STOPPED, QUIET.endpoint), 8, WRITTEN, NOW)
     assert stopped.is_relayed
     assert not sample_coverage(stopped, QUIET, 8, WRITTEN, NOW).is_relayed
+
+
+def test_time_is_a_float_also_if_it_is_an_events_timestamp():
+    stopped = SourceStatus(SourceState.STOPPED, QUIET.endpoint)
+    until = sample_coverage(Coverage(), stopped, 8, WRITTEN, NOW).time
+    assert (type(until), until) == (float, WRITTEN)
