@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import select
 import signal
 import subprocess
 import time
@@ -52,8 +53,21 @@ def tool_output(process: subprocess.Popen[bytes], size: int) -> Iterator[Iterato
 def _fill(buffer: memoryview, pipe: IO[bytes], pause: float) -> int:
     """Read until `buffer` is full or the output ends, and return the number of bytes."""
     filled = 0
-    while filled < len(buffer) and (got := os.readv(pipe.fileno(), [buffer[filled:]])):
+    while filled < len(buffer) and (got := _read(buffer[filled:], pipe)):
         filled += got
         if got < _PIPE_BYTES // 2 and filled < len(buffer):
             time.sleep(pause)  # the tools write 4 kB at a time, and waking a reader for each slows them
     return filled
+
+
+def _read(buffer: memoryview, pipe: IO[bytes]) -> int:
+    """Wait for output, and read what there is.
+
+    A signal does not interrupt the wait if it comes just before it, or goes to another thread. Python runs its handler
+    only once the wait has returned, so the wait is short.
+    """
+    poll = select.poll()
+    poll.register(pipe, select.POLLIN)
+    while not poll.poll(500):
+        pass
+    return os.readv(pipe.fileno(), [buffer])
