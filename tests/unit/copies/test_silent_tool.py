@@ -1,5 +1,7 @@
 """A command that waits for a silent tool ends at SIGTERM, whichever thread gets the signal."""
 
+from __future__ import annotations
+
 import signal
 import subprocess
 import threading
