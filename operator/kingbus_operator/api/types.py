@@ -375,6 +375,17 @@ class AutoFill(Model):
     )
 
 
+class RollingUpdate(Model):
+    """The StatefulSet of the database servers, if the operator is to restart their pods for an update."""
+
+    stateful_set: str = Field(
+        min_length=1,
+        max_length=253,
+        pattern=r"^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$",
+        description="Its name, in the cluster's namespace. Its updateStrategy must be OnDelete.",
+    )
+
+
 class Failover(Model):
     """Settings for switchover and failover of the source."""
 
@@ -465,6 +476,11 @@ class Failover(Model):
         default=None,
         description="Fill each listed server that is empty, and make it a replica. A server that has data is never "
         "changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.",
+    )
+    rolling_update: RollingUpdate | None = Field(
+        default=None,
+        description="Restart the servers' pods when their StatefulSet changes: the replicas first and the source last, "
+        "each only if writes can go on without it. Ignored with mode Off.",
     )
     keep_keys: bool | None = Field(
         default=None,

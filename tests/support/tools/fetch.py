@@ -20,7 +20,7 @@ def fetch_quick() -> None:
     """Fetch what the tests in quick.txt need and the cache lacks. Raises ToolMissing or ServerMissing."""
     for name in SOURCE.values():
         data_template(releases.ensure(name, print))
-    for fetch in (binaries.ensure, helm.ensure, haproxy.ensure):
+    for fetch in (binaries.ensure, helm.ensure, helm.ensure_4, haproxy.ensure):
         fetch()
     haproxy.ensure(haproxy.OLDEST)
 

@@ -12,11 +12,17 @@ from support import commands
 from support.tools import from_conda
 
 VERSION = "3.15.1"
+VERSION_4 = "4.2.0"
 
 
 def ensure() -> Path:
     """Return the path of helm, fetching it on first use. Raises ToolMissing."""
     return Path(os.environ.get("HELM") or from_conda("kubernetes-helm", VERSION) / "helm")
+
+
+def ensure_4() -> Path:
+    """Return the path of Helm 4, which applies objects on the server and reads their conditions. Raises ToolMissing."""
+    return from_conda("kubernetes-helm", VERSION_4) / "helm"
 
 
 def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:

@@ -568,6 +568,20 @@ spec:
                         - credentialsSecretRef
                         - toolImage
                         nullable: true
+                      rollingUpdate:
+                        description: 'Restart the servers'' pods when their StatefulSet changes: the replicas first and the
+                          source last, each only if writes can go on without it. Ignored with mode Off.'
+                        type: object
+                        properties:
+                          statefulSet:
+                            description: Its name, in the cluster's namespace. Its updateStrategy must be OnDelete.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - statefulSet
+                        nullable: true
                       keepKeys:
                         description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
                           then needs a higher revision too.
