@@ -16,6 +16,7 @@ source:
     hostDownAfter: 2.5s
     {{- end }}
     rejoin: Rewind
+    rollingUpdate: {statefulSet: {{ include "mysql.name" . | quote }}}
     candidates:
       {{- range untilStep 1 (int .Values.replicas) 1 }}
       - {{ include "mysql.server" (list $ .) }}
