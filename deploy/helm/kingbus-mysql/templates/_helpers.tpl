@@ -44,6 +44,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end -}}
 
+{{/* Not empty if the operator restarts outdated servers. That needs failover. YAML reads an unquoted Off as false. */}}
+{{- define "mysql.operatorUpdates" -}}
+{{- $mode := dig "source" "failover" "mode" "Automatic" (.Values.kingbus.spec | default dict) | toString -}}
+{{- if not (has $mode (list "Off" "false")) }}true{{ end -}}
+{{- end -}}
+
 {{/* The settings that all pods of this chart share. They meet the restricted Pod Security Standard. */}}
 {{- define "mysql.pod" -}}
 enableServiceLinks: false

@@ -1,5 +1,116 @@
+{{/* The template of the servers' pods, without the label that holds its digest. Any change restarts the servers. */}}
+{{- define "mysql.podTemplate" -}}
 {{- $name := include "mysql.name" . }}
-{{- $secrets := include "mysql.secrets" . | fromYaml }}
+{{- $secrets := include "mysql.secrets" . | fromYaml -}}
+metadata:
+  labels: {{- include "mysql.selector" . | nindent 4 }}
+  annotations:
+    {{- /* A ConfigMap would hand a wrong option also to the pods that the update has not reached. */}}
+    {{- $options := dict "kingbus.io/my.cnf" (include "mysql.myCnf" . | trim) "kubectl.kubernetes.io/default-container" "mysql" }}
+    {{- toYaml (merge $options (.Values.podAnnotations | default dict)) | nindent 4 }}
+spec:
+  {{- include "mysql.pod" . | nindent 2 }}
+  automountServiceAccountToken: false
+  terminationGracePeriodSeconds: 300  # for the hook and the server's shutdown
+  {{- with .Values.priorityClassName }}
+  priorityClassName: {{ . | quote }}
+  {{- end }}
+  affinity:
+    podAntiAffinity:
+      {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "mysql.selector" . | fromYaml)) }}
+      {{- if eq .Values.spread "Preferred" }}
+      preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+      {{- else }}
+      requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+      {{- end }}
+  topologySpreadConstraints:
+    - maxSkew: 1
+      topologyKey: topology.kubernetes.io/zone
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector: {{ toJson $term.labelSelector }}
+  initContainers:
+    # With a wrong option, mysqld would initialize half of a new volume, and never start on it again.
+    - name: check-options
+      image: {{ include "mysql.image" . | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      command: [sh, -c, "test -d /var/lib/mysql/mysql || mysqld --validate-config"]
+      terminationMessagePolicy: FallbackToLogsOnError
+      resources: {{- toYaml .Values.resources | nindent 8 }}
+      securityContext: {{ include "mysql.containerSecurity" . }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/mysql, subPath: data}
+        - {name: options, mountPath: /etc/mysql/conf.d, readOnly: true}
+  containers:
+    - name: mysql
+      image: {{ include "mysql.image" . | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      args:
+        - --gtid-mode=ON
+        - --enforce-gtid-consistency=ON
+        - --plugin-load-add=mysql_clone.so
+        - --pid-file=/var/run/mysqld/mysqld.pid
+        - --ssl-ca=/etc/kingbus/tls/ca.crt
+        - --ssl-cert=/etc/kingbus/tls/tls.crt
+        - --ssl-key=/etc/kingbus/tls/tls.key
+        - --loose-clone-ssl-ca=/etc/kingbus/tls/ca.crt
+      ports: [{name: mysql, containerPort: 3306}]
+      env:
+        # This is a file, so that the probe and the hook get a changed password without a restart.
+        - {name: MYSQL_ROOT_PASSWORD_FILE, value: /etc/kingbus/root/password}
+        - {name: MYSQL_CERTIFICATE_FILE, value: /etc/kingbus/tls/tls.crt}
+        # The hook waits this many seconds for a switchover, and the source takes writes meanwhile.
+        - {name: KINGBUS_DRAIN_TIMEOUT, value: "60"}
+        - name: SOURCE_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ quote $secrets.source }}, key: password}}
+        - name: ADMIN_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ quote $secrets.sourceAdmin }}, key: password}}
+      resources: {{- toYaml .Values.resources | nindent 8 }}
+      securityContext: {{ include "mysql.containerSecurity" . }}
+      # A ping passes on a fenced server. By TCP, it fails while the image sets up a new one.
+      startupProbe:
+        exec: {command: [mysqladmin, --host=127.0.0.1, ping]}
+        timeoutSeconds: 5
+        periodSeconds: 2
+        failureThreshold: 10800  # six hours, because a crash recovery that is killed starts again
+      livenessProbe:
+        exec: {command: [mysqladmin, --host=127.0.0.1, ping]}
+        timeoutSeconds: 5
+        failureThreshold: 12
+      readinessProbe:
+        exec: {command: [sh, /etc/kingbus/scripts/ready.sh]}
+        timeoutSeconds: 5
+        periodSeconds: 5
+        failureThreshold: 2
+      lifecycle:
+        preStop:
+          exec: {command: [sh, /etc/kingbus/scripts/drain.sh]}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/mysql, subPath: data}  # mysqld would refuse a volume's lost+found
+        - {name: options, mountPath: /etc/mysql/conf.d, readOnly: true}
+        - {name: init, mountPath: /docker-entrypoint-initdb.d, readOnly: true}
+        - {name: scripts, mountPath: /etc/kingbus/scripts, readOnly: true}
+        - {name: root, mountPath: /etc/kingbus/root, readOnly: true}
+        - {name: tls, mountPath: /etc/kingbus/tls, readOnly: true}
+  volumes:
+    - name: options
+      downwardAPI:
+        items: [{path: my.cnf, fieldRef: {apiVersion: v1, fieldPath: "metadata.annotations['kingbus.io/my.cnf']"}}]
+    - name: init
+      configMap: {name: {{ $name }}-scripts, items: [{key: prepare.sh, path: prepare.sh}]}
+    - name: scripts
+      configMap: {name: {{ $name }}-scripts}
+    - name: root
+      secret: {secretName: {{ quote $secrets.root }}, defaultMode: 0440, items: [{key: password, path: password}]}
+    - name: tls
+      secret: {secretName: {{ quote $secrets.tls }}, defaultMode: 0440}
+{{- end -}}
+
+{{/* The value of the label kingbus.io/template, which tells the updated pods from the others. */}}
+{{- define "mysql.templateDigest" -}}
+{{ include "mysql.podTemplate" . | fromYaml | toJson | sha256sum | trunc 8 }}
+{{- end -}}
+
+{{- $name := include "mysql.name" . }}
 # Every pod with a new volume starts as the same empty, read-only server. Its name gives it no role: only Kingbus makes
 # a server writable, and only the one with the source's history.
 apiVersion: apps/v1
@@ -12,112 +123,21 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel
-  minReadySeconds: 10  # lets the cluster notice that a restarted server can be promoted, before the next one stops
+  {{- if include "mysql.operatorUpdates" . }}
+  # A rolling update would go by ordinals, and stop the source while no other server can replace it.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null  # removes the API server's default from an installed StatefulSet
+  {{- else }}
+  updateStrategy: {type: RollingUpdate}
+  minReadySeconds: 10  # lets the reads return to a restarted server before the next one stops
+  {{- end }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {{- include "mysql.selector" . | nindent 6 }}
-  template:
-    metadata:
-      labels: {{- include "mysql.selector" . | nindent 8 }}
-      annotations:
-        {{- /* A ConfigMap would hand a wrong option also to the pods that the update has not reached. */}}
-        {{- $options := dict "kingbus.io/my.cnf" (include "mysql.myCnf" . | trim) "kubectl.kubernetes.io/default-container" "mysql" }}
-        {{- toYaml (merge $options (.Values.podAnnotations | default dict)) | nindent 8 }}
-    spec:
-      {{- include "mysql.pod" . | nindent 6 }}
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 300  # for the hook and the server's shutdown
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . | quote }}
-      {{- end }}
-      affinity:
-        podAntiAffinity:
-          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "mysql.selector" . | fromYaml)) }}
-          {{- if eq .Values.spread "Preferred" }}
-          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
-          {{- else }}
-          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
-          {{- end }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {{ toJson $term.labelSelector }}
-      initContainers:
-        # With a wrong option, mysqld would initialize half of a new volume, and never start on it again.
-        - name: check-options
-          image: {{ include "mysql.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [sh, -c, "test -d /var/lib/mysql/mysql || mysqld --validate-config"]
-          terminationMessagePolicy: FallbackToLogsOnError
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext: {{ include "mysql.containerSecurity" . }}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/mysql, subPath: data}
-            - {name: options, mountPath: /etc/mysql/conf.d, readOnly: true}
-      containers:
-        - name: mysql
-          image: {{ include "mysql.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args:
-            - --gtid-mode=ON
-            - --enforce-gtid-consistency=ON
-            - --plugin-load-add=mysql_clone.so
-            - --pid-file=/var/run/mysqld/mysqld.pid
-            - --ssl-ca=/etc/kingbus/tls/ca.crt
-            - --ssl-cert=/etc/kingbus/tls/tls.crt
-            - --ssl-key=/etc/kingbus/tls/tls.key
-            - --loose-clone-ssl-ca=/etc/kingbus/tls/ca.crt
-          ports: [{name: mysql, containerPort: 3306}]
-          env:
-            # This is a file, so that the probe and the hook get a changed password without a restart.
-            - {name: MYSQL_ROOT_PASSWORD_FILE, value: /etc/kingbus/root/password}
-            - {name: MYSQL_CERTIFICATE_FILE, value: /etc/kingbus/tls/tls.crt}
-            # The hook waits this many seconds for a switchover, and the source takes writes meanwhile.
-            - {name: KINGBUS_DRAIN_TIMEOUT, value: "60"}
-            - name: SOURCE_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote $secrets.source }}, key: password}}
-            - name: ADMIN_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote $secrets.sourceAdmin }}, key: password}}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext: {{ include "mysql.containerSecurity" . }}
-          # A ping passes on a fenced server. By TCP, it fails while the image sets up a new one.
-          startupProbe:
-            exec: {command: [mysqladmin, --host=127.0.0.1, ping]}
-            timeoutSeconds: 5
-            periodSeconds: 2
-            failureThreshold: 10800  # six hours, because a crash recovery that is killed starts again
-          livenessProbe:
-            exec: {command: [mysqladmin, --host=127.0.0.1, ping]}
-            timeoutSeconds: 5
-            failureThreshold: 12
-          readinessProbe:
-            exec: {command: [sh, /etc/kingbus/scripts/ready.sh]}
-            timeoutSeconds: 5
-            periodSeconds: 5
-            failureThreshold: 2
-          lifecycle:
-            preStop:
-              exec: {command: [sh, /etc/kingbus/scripts/drain.sh]}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/mysql, subPath: data}  # mysqld would refuse a volume's lost+found
-            - {name: options, mountPath: /etc/mysql/conf.d, readOnly: true}
-            - {name: init, mountPath: /docker-entrypoint-initdb.d, readOnly: true}
-            - {name: scripts, mountPath: /etc/kingbus/scripts, readOnly: true}
-            - {name: root, mountPath: /etc/kingbus/root, readOnly: true}
-            - {name: tls, mountPath: /etc/kingbus/tls, readOnly: true}
-      volumes:
-        - name: options
-          downwardAPI:
-            items: [{path: my.cnf, fieldRef: {apiVersion: v1, fieldPath: "metadata.annotations['kingbus.io/my.cnf']"}}]
-        - name: init
-          configMap: {name: {{ $name }}-scripts, items: [{key: prepare.sh, path: prepare.sh}]}
-        - name: scripts
-          configMap: {name: {{ $name }}-scripts}
-        - name: root
-          secret: {secretName: {{ quote $secrets.root }}, defaultMode: 0440, items: [{key: password, path: password}]}
-        - name: tls
-          secret: {secretName: {{ quote $secrets.tls }}, defaultMode: 0440}
+  {{- $template := include "mysql.podTemplate" . | fromYaml }}
+  {{- $_ := set $template.metadata.labels "kingbus.io/template" (include "mysql.templateDigest" .) }}
+  template: {{- toYaml $template | nindent 4 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
