@@ -15,15 +15,18 @@ image:
 # The volume of each server. Kubernetes does not let an upgrade change these values.
 storage:
   size: 20Gi
-  # Default: the cluster's default class.
+  # Also for the volumes of the Kingbus nodes. Default: the cluster's default class.
   storageClassName: ""
 
+# The buffer pool is sized from the memory request, unless myCnf sets innodb_buffer_pool_size.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
 
-# Lines for the section [mysqld]. A change restarts the servers one at a time, and the source hands over first.
-myCnf: |
-  innodb_buffer_pool_size = 1G
+# Lines for the section [mysqld]. The settings that Kingbus needs are refused. A change restarts the replicas first and
+# the source last. For example:
+#   myCnf: |
+#     max_connections = 500
+myCnf: ""
 
 # The priority and manualOnly of servers, by the number of their pod. For example:
 #   "1": {priority: 10}
@@ -34,15 +37,87 @@ promotion: {}
 # Preferred: they may, if no other host has room. With either value, they prefer different zones.
 # A change restarts the servers.
 spread: Required
+
+# These three apply to the servers and to the Kingbus nodes, because commits depend on both.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+
+# For the servers' pods, in the form that Kubernetes gives these fields.
 podAnnotations: {}
+podLabels: {}
+affinity: {}
+topologySpreadConstraints: []
+sidecars: []
+initContainers: []
+extraVolumes: []
+# For the container mysql.
+extraVolumeMounts: []
+extraEnvVars: []
+
+# Merged over the defaults, which meet the restricted Pod Security Standard with user and group 999.
+podSecurityContext: {}
+containerSecurityContext: {}
+
+global:
+  compatibility:
+    openshift:
+      # Leave the user and the groups to OpenShift. auto: if the cluster is OpenShift. force: always. disabled: never.
+      adaptSecurityContext: auto
 
 # A database, and an account with all privileges on it. An empty database creates neither.
 application:
   database: app
   user: app
+
+# Further databases. For example:
+#   - {name: reports, characterSet: utf8mb4, collate: utf8mb4_bin}
+databases: []
+
+# Further accounts. Each has its password under the key password of existingSecret, or else of the generated Secret
+# NAME-user-ACCOUNT, with - for _. Removing an entry drops nothing and revokes nothing. For example:
+#   - name: reporter
+#     grants:
+#       - {database: app, privileges: [SELECT, SHOW VIEW]}
+#       - {database: reports, privileges: [ALL]}
+users: []
+
+# SQL that runs once, as root, in application.database. The keys are file names that end in .sql or .sql.gz, and the
+# scripts of all three values run in the order of their names. For example:
+#   01-schema.sql: |
+#     CREATE TABLE orders (id BIGINT PRIMARY KEY);
+initdbScripts: {}
+# The name of a ConfigMap, and that of a Secret, with further scripts.
+initdbScriptsConfigMap: ""
+initdbScriptsSecret: ""
+
+# The Prometheus exporter beside each server, on port 9104. It reports mysql_up 0 while its server is fenced.
+metrics:
+  enabled: false
+  # An image with sh and mysqld_exporter 0.15 or newer.
+  image:
+    repository: prom/mysqld-exporter
+    tag: v0.17.2
+    pullPolicy: IfNotPresent
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  # For example: [--collect.info_schema.processlist]
+  extraArgs: []
+  # This needs the Prometheus operator.
+  podMonitor:
+    enabled: false
+    labels: {}
+    # Default: that of Prometheus.
+    interval: ""
+
+# A NetworkPolicy for connections to the servers. It always admits the pods of this release and of its Kingbus cluster,
+# and everyone to the exporter's port.
+networkPolicy:
+  enabled: false
+  # true: everyone may connect to MySQL. false: only pods of this namespace with the label NAME-mysql-client: "true".
+  allowExternal: true
+  # Further ingress rules, such as for another namespace, or for the port of a sidecar.
+  extraIngress: []
 
 # The names of your own Secrets. For each empty one, the first installation generates the Secret that its comment names.
 secrets:
@@ -56,6 +131,8 @@ secrets:
   sourceAdmin: ""
   # The key repl: the password with which the servers replicate from the nodes. NAME-replicas
   replicas: ""
+  # The key password: that of the exporter's account mysqld_exporter. NAME-mysql-metrics
+  metrics: ""
   # The keys ca.crt, tls.crt and tls.key. The certificate must be valid for NAME-source, and for each server's name,
   # such as NAME-mysql-0.NAME-mysql. NAME-mysql-tls
   tls: ""
