@@ -372,7 +372,8 @@ spec:
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable or its commits stand still.'
+                          over when the source is unreachable or its commits stand still. Write "Off" in quotes, or YAML reads
+                          it as a boolean.'
                         type: string
                         enum:
                         - 'Off'
@@ -501,6 +502,13 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      purgeBinlogs:
+                        description: 'Purge the oldest binlogs of each listed server that has more than this size of them,
+                          such as 2Gi, once the cluster has their transactions. Default: no purge. It takes effect once no
+                          pod runs an earlier release. Ignored with mode Off.'
+                        type: string
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        maxLength: 24
                       autoFill:
                         description: Fill each listed server that is empty, and make it a replica. A server that has data
                           is never changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.

@@ -418,7 +418,7 @@ class Failover(Model):
     mode: FailoverMode = Field(
         default=FailoverMode.OFF,
         description="Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail over when "
-        "the source is unreachable or its commits stand still.",
+        'the source is unreachable or its commits stand still. Write "Off" in quotes, or YAML reads it as a boolean.',
     )
     candidates: list[Candidate] = Field(
         default_factory=list,
@@ -471,6 +471,12 @@ class Failover(Model):
         description="Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has no errant "
         "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`. Images of "
         "earlier releases accept only Manual.",
+    )
+    purge_binlogs: Size | None = Field(
+        default=None,
+        description="Purge the oldest binlogs of each listed server that has more than this size of them, such as 2Gi, "
+        "once the cluster has their transactions. Default: no purge. It takes effect once no pod runs an earlier "
+        "release. Ignored with mode Off.",
     )
     auto_fill: AutoFill | None = Field(
         default=None,
