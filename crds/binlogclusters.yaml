@@ -587,6 +587,12 @@ spec:
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                             minLength: 1
                             maxLength: 253
+                          templateDigest:
+                            description: Any text that you change together with the StatefulSet's pod template. The operator
+                              does not read it. It gives this resource a new generation, so that tools such as Helm wait for
+                              the update.
+                            type: string
+                            maxLength: 64
                         required:
                         - statefulSet
                         nullable: true

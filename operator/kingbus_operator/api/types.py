@@ -384,6 +384,12 @@ class RollingUpdate(Model):
         pattern=r"^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$",
         description="Its name, in the cluster's namespace. Its updateStrategy must be OnDelete.",
     )
+    template_digest: str | None = Field(
+        default=None,
+        max_length=64,
+        description="Any text that you change together with the StatefulSet's pod template. The operator does not read "
+        "it. It gives this resource a new generation, so that tools such as Helm wait for the update.",
+    )
 
 
 class Failover(Model):

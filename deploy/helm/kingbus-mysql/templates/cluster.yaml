@@ -16,7 +16,9 @@ source:
     hostDownAfter: 2.5s
     {{- end }}
     rejoin: Rewind
-    rollingUpdate: {statefulSet: {{ include "mysql.name" . | quote }}}
+    rollingUpdate:
+      statefulSet: {{ include "mysql.name" . | quote }}
+      templateDigest: {{ include "mysql.templateDigest" . | quote }}
     candidates:
       {{- range untilStep 1 (int .Values.replicas) 1 }}
       - {{ include "mysql.server" (list $ .) }}
