@@ -998,6 +998,13 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     minLength: 1
                     maxLength: 253
+                  initialStorageClassName:
+                    description: Like storageClassName, which overrides it. It may change, but an existing cluster keeps its
+                      class.
+                    type: string
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    minLength: 1
+                    maxLength: 253
                   accessMode:
                     description: ReadWriteOnce, or ReadWriteOncePod if the storage supports it, which also keeps other pods
                       on the same host from mounting the volume. Immutable.
@@ -1763,6 +1770,14 @@ spec:
                 nullable: true
               nodeSelector:
                 description: Labels of the nodes that pods may run on.
+                type: object
+                additionalProperties:
+                  type: string
+                maxProperties: 64
+                nullable: true
+              initialNodeSelector:
+                description: Like nodeSelector, which overrides it. But if it is added or changed later, the pods only prefer
+                  such nodes, because their volumes may be tied to others.
                 type: object
                 additionalProperties:
                   type: string

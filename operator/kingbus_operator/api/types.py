@@ -660,6 +660,11 @@ class Source(Model):
         return self.failover.auto_fill if self.has_failover else None
 
     @property
+    def rolling_update(self) -> RollingUpdate | None:
+        """Return the StatefulSet whose pods the operator restarts, if it is to do that."""
+        return self.failover.rolling_update if self.has_failover else None
+
+    @property
     def servers(self) -> list[Endpoint]:
         """Return all listed servers."""
         return [*self.endpoints, *self.failover.candidates, *(self.failover.read_replicas or ())]
@@ -1019,6 +1024,11 @@ class Storage(Model):
         description="Size of each pod's volume, such as 50Gi. It can grow if the storage class allows expansion."
     )
     storage_class_name: Name | None = Field(default=None, description="Storage class of the volumes. Immutable.")
+    initial_storage_class_name: Name | None = Field(
+        default=None,
+        description="Like storageClassName, which overrides it. It may change, but an existing cluster keeps "
+        "its class.",
+    )
     access_mode: AccessMode = Field(
         default=AccessMode.ONCE,
         description="ReadWriteOnce, or ReadWriteOncePod if the storage supports it, which also keeps other pods on "
@@ -1474,6 +1484,11 @@ class Spec(Model):
         "no limits.",
     )
     node_selector: Strings | None = Field(default=None, description="Labels of the nodes that pods may run on.")
+    initial_node_selector: Strings | None = Field(
+        default=None,
+        description="Like nodeSelector, which overrides it. But if it is added or changed later, the pods only prefer "
+        "such nodes, because their volumes may be tied to others.",
+    )
     spread: Spread | None = Field(
         default=None,
         description="Required: no two pods share a host, and a pod waits until it has its own. In an existing "

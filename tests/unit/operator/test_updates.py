@@ -185,6 +185,7 @@ CHANGES: dict[str, list[Any]] = {
     "nodeSelector": [{"a": "b"}], "affinity": [{"nodeAffinity": {}}], "tolerations": [[{"operator": "Exists"}]],
     "topologySpreadConstraints": [[]], "priorityClassName": ["high"], "podAnnotations": [{"a": "b"}],
     "podLabels": [{"a": "b"}], "podSecurityContext": [{}], "securityContext": [{}], "podTemplate": [{"spec": {"a": 1}}],
+    "initialNodeSelector": [{"a": "b"}],
     "updates": [{"approval": "Manual"}], "operatorClass": ["mine"], "paused": [True], "spread": ["Required"],
 }  # fmt: skip
 
