@@ -9,6 +9,7 @@ The cluster is the first of these:
 1. With E2E_USE_KUBECONFIG=1, the one in KUBECONFIG. E2E_IMAGE and E2E_IMAGE_NEXT are two names under which its nodes
    can pull the image. E2E_IMAGE_MIRROR is an optional third, which an admission policy substitutes for the first.
    E2E_IMAGE_MYSQL names the official image of MySQL 8.4, if the nodes cannot pull mysql:8.4.
+   E2E_IMAGE_EXPORTER does the same for prom/mysqld-exporter.
    This machine must be on the nodes' network: it must reach Service addresses, and pods must reach it at
    E2E_ADDRESS. Tests that stop processes must run on the machine that hosts the nodes.
 2. If Docker responds and `kind` is installed, a kind cluster.
@@ -34,7 +35,7 @@ from support.tools import ToolMissing
 from support.tools.fetch import fetch_all
 
 from e2e import previous_release
-from e2e.local import mysql_image, programs
+from e2e.local import exporter_image, mysql_image, programs
 from e2e.local.cluster import Cluster, cluster_directory
 from e2e.local.node import CONTROL_PLANE, NodeFailed
 
@@ -74,9 +75,10 @@ def up() -> None:
     builder = Buildah()
     builder.build()
     with tempfile.TemporaryDirectory() as scratch:
-        archives = [Path(scratch) / "kingbus.tar", Path(scratch) / "mysql.tar"]
+        archives = [Path(scratch) / "kingbus.tar", Path(scratch) / "mysql.tar", Path(scratch) / "exporter.tar"]
         builder.archive(archives[0])
         builder.archive(archives[1], mysql_image.build(builder))
+        builder.archive(archives[2], exporter_image.build(builder))
         if (previous := previous_release.sources()) is not None:
             if not builder.has(previous_release.IMAGE):
                 builder.build(sources=previous, name=previous_release.IMAGE)
@@ -143,6 +145,7 @@ def _local_test(arguments: Sequence[str]) -> int:
         "E2E_IMAGE_NEXT": NEXT,
         "E2E_IMAGE_MIRROR": MIRROR,
         "E2E_IMAGE_MYSQL": mysql_image.IMAGE,
+        "E2E_IMAGE_EXPORTER": exporter_image.IMAGE,
         "E2E_ADDRESS": CONTROL_PLANE,
         "PATH": cluster.nodes[0].environment()["PATH"],
     }

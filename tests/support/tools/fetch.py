@@ -13,7 +13,18 @@ from kingbus_node.demo.servers.instance import data_template
 from support.kube import binaries
 from support.object_stores import azurite, minio, object_store
 from support.testbeds.chain import SOURCE
-from support.tools import ToolMissing, browser, conda_python, galera, haproxy, helm, mariadb_backup, percona, prometheus
+from support.tools import (
+    ToolMissing,
+    browser,
+    conda_python,
+    galera,
+    haproxy,
+    helm,
+    mariadb_backup,
+    mysqld_exporter,
+    percona,
+    prometheus,
+)
 
 
 def fetch_quick() -> None:
@@ -35,6 +46,7 @@ def fetch_all() -> None:
         minio.program,
         azurite.command,
         prometheus.ensure,
+        mysqld_exporter.ensure,
         percona.ensure,
         mariadb_backup.ensure,
         galera.ensure,

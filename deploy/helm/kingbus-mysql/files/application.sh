@@ -1,20 +1,182 @@
-# Creates the application's database and account on the source, and gives the account the password in its Secret.
+# Creates the chart's databases and accounts on the source, and runs each init script that has never been started.
 # A pod cannot do that when it starts, because it cannot tell its first start from one after the loss of its volume.
+#   DATABASES  lines of: name [CHARACTER SET …] [COLLATE …]
+#   ACCOUNTS   user names
+#   GRANTS     lines of: user database privileges
+#   EXPORTER   the exporter's user name, or empty
+#   PASSWORDS  a directory with a file for root and for each of those users
+#   INITDB     a directory with a subdirectory of scripts for each ConfigMap or Secret
 set -eu
+export LC_ALL=C
 
-sql_text() { printf %s "$1" | sed "s/[\\\\']/&&/g"; }
-on_source() {
-    mysql --host="$SOURCE_HOST" --port="$SOURCE_PORT" --user=root --ssl-mode=VERIFY_IDENTITY --ssl-ca="$SOURCE_CA" \
-        --connect-timeout=2 --default-character-set=utf8mb4 --skip-column-names "$@"
+# The Job is retried after any other exit code.
+needs_a_person=3
+# The record is in the database, so that it shares the fate of the data in a failover, a reinstallation and a restore.
+record=kingbus_chart.init_scripts
+line_ends=$(printf '\n\r')
+
+fail() {
+    printf '%s\n' "$1" >&2
+    exit "${2:-1}"
 }
 
-until [ "$(on_source -e 'SELECT @@read_only')" = 0 ]; do sleep 2; done
+# Like the nodes, this ignores the line ending that an editor or `echo` leaves in a Secret.
+password() {
+    text=$(cat "$PASSWORDS/$1")
+    printf %s "${text%"${text##*[!$line_ends]}"}"
+}
 
-pattern=$(printf %s "$APP_DATABASE" | sed 's/_/\\_/g')  # in a GRANT, an underscore stands for any character
-on_source <<END
-SET SESSION sql_mode = '';
-CREATE DATABASE IF NOT EXISTS \`$APP_DATABASE\`;
-CREATE USER IF NOT EXISTS '$APP_USER' IDENTIFIED BY '$(sql_text "$APP_PASSWORD")';
-ALTER USER '$APP_USER' IDENTIFIED BY '$(sql_text "$APP_PASSWORD")';
-GRANT ALL ON \`$pattern\`.* TO '$APP_USER';
-END
+on_source() {
+    MYSQL_PWD=$(password root) mysql --host="$SOURCE_HOST" --port="$SOURCE_PORT" --user=root \
+        --ssl-mode=VERIFY_IDENTITY --ssl-ca="$SOURCE_CA" --connect-timeout=2 --default-character-set=utf8mb4 \
+        --skip-column-names "$@"
+}
+
+# Runs the statements in $1. They may have passwords, so they are not an argument of the client.
+sql() {
+    printf '%s\n' "SET SESSION sql_mode = '', autocommit = ON;" "$1" | on_source --binary-mode
+}
+
+wait_for_source() {
+    reported=
+    until answer=$(on_source -e 'SELECT @@read_only' 2>&1) && [ "$answer" = 0 ]; do
+        case $answer in
+        1) answer="the server is read-only" ;;
+        'ERROR 200'[2356]* | 'ERROR 2013'* | 'ERROR 3032'* | 'ERROR 1040'* | 'ERROR 1053'*) ;;  # absent, fenced or busy
+        'ERROR 1045'*) fail "$SOURCE_HOST refuses root's password. Put the current one into the Secret $ROOT_SECRET" ;;
+        *) fail "cannot log in to $SOURCE_HOST as root: $answer" ;;
+        esac
+        [ "$answer" = "$reported" ] || printf '%s\n' "waiting for $SOURCE_HOST: $answer"
+        reported=$answer
+        sleep 2
+    done
+}
+
+# Creates the account of user $1 at host $2, and gives it the password in its Secret.
+create_account() {
+    secret=$(password "$1" | sed "s/[\\\\']/&&/g")
+    [ -n "$secret" ] || fail "the Secret of the account $1 has an empty password. Put one into it"
+    # After a dump has replaced mysql.user, the server still remembers the account. FLUSH PRIVILEGES would forget it,
+    # but also the nodes' accounts.
+    is_stored=$(sql "SELECT COUNT(*) FROM mysql.user WHERE user = '$1' AND host = '$2';")
+    [ "$is_stored" != 0 ] || sql "DROP USER IF EXISTS '$1'@'$2';"
+    sql "CREATE USER IF NOT EXISTS '$1'@'$2' IDENTIFIED BY '$secret'; ALTER USER '$1'@'$2' IDENTIFIED BY '$secret';"
+    echo "the account $1 has the password in its Secret"
+}
+
+create_databases() {
+    printf '%s\n' "$DATABASES" | while read -r database options; do
+        [ -z "$database" ] || sql "CREATE DATABASE IF NOT EXISTS \`$database\` $options;"
+    done
+}
+
+grant_privileges() {
+    is_literal=$(sql 'SELECT @@partial_revokes;')  # otherwise, an underscore in a GRANT stands for any character
+    printf '%s\n' "$GRANTS" | while read -r user database privileges; do
+        [ "$is_literal" = 1 ] || database=$(printf %s "$database" | sed 's/_/\\_/g')
+        [ -z "$user" ] || sql "GRANT $privileges ON \`$database\`.* TO '$user'@'%';"
+    done
+}
+
+# The account lacks CONNECTION_ADMIN, so fencing shuts it out. Its password is of no use outside a server's pod.
+create_exporter_account() {
+    create_account "$EXPORTER" 127.0.0.1
+    sql "ALTER USER '$EXPORTER'@'127.0.0.1' WITH MAX_USER_CONNECTIONS 3 PASSWORD EXPIRE NEVER;
+        GRANT PROCESS, REPLICATION CLIENT ON *.* TO '$EXPORTER'@'127.0.0.1';
+        GRANT SELECT ON performance_schema.* TO '$EXPORTER'@'127.0.0.1';"
+}
+
+# Prints the scripts' names in order. Kubernetes allows only letters, digits, '-', '_' and '.' in them.
+script_names() {
+    for file in "$INITDB"/*/*; do
+        [ ! -f "$file" ] || echo "${file##*/}"
+    done | sort
+}
+
+# Sets `file` to the path of the script $1.
+find_script() {
+    set -- "$1" "$INITDB"/*/"$1"
+    [ $# = 2 ] || fail "several init scripts have the name $1. Rename all but one" $needs_a_person
+    case $1 in
+    *.sql) ;;
+    *.sql.gz) gzip -t "$2" || fail "the init script $1 is damaged. Compress it again" $needs_a_person ;;
+    *) fail "the init script $1 is not a .sql or .sql.gz file. Remove it" $needs_a_person ;;
+    esac
+    file=$2
+}
+
+read_script() {
+    case $file in *.gz) gzip -dc "$file" ;; *) cat "$file" ;; esac
+}
+
+# mysqldump writes these statements by default.
+refuse_harmful_script() {
+    if read_script | grep -aEiq '(sql_log_bin|gtid_purged)[[:space:]`]*:?='; then
+        fail "the init script $1 sets sql_log_bin or gtid_purged, so a failover could lose its changes.
+Remove those statements, or make the dump with --set-gtid-purged=OFF" $needs_a_person
+    elif read_script | grep -aq '^USE `mysql`;'; then
+        fail "the init script $1 would replace the servers' accounts.
+Make the dump with --databases and the application's databases" $needs_a_person
+    fi
+}
+
+# Running the first statements of a script again could duplicate or delete rows, so only a person decides that.
+fail_unfinished() {
+    fail "the init script $1 was started and has not finished, so the scripts after it have not run.
+Once it has stopped, either undo its changes and have it run again:
+  DELETE FROM $record WHERE name = '$1';
+or complete its work yourself:
+  UPDATE $record SET finished = UTC_TIMESTAMP() WHERE name = '$1';
+Then delete this Job, and upgrade the release" "$2"
+}
+
+run_script() {
+    refuse_harmful_script "$1"
+    # The primary key stops a second Job here.
+    sql "INSERT INTO $record (name, sha256, started) VALUES ('$1', '$2', UTC_TIMESTAMP());"
+    echo "running the init script $1"
+    if ! error=$(read_script | on_source --comments ${APP_DATABASE:+"--database=$APP_DATABASE"} 2>&1 >/dev/null); then
+        case $file in "$INITDB"/secret/*)  # the server's message can quote a password
+            error=$(printf '%s\n' "$error" | sed -n 's/^\(ERROR [0-9]* ([0-9A-Z]*) at line [0-9]*\).*/\1/p')
+        esac
+        printf '%s\n' "$error" >&2
+        fail_unfinished "$1" $needs_a_person
+    fi
+    for _ in 1 2 3; do  # the source may change just now
+        sql "UPDATE $record SET finished = UTC_TIMESTAMP() WHERE name = '$1';" && return
+        wait_for_source
+    done
+    fail_unfinished "$1" $needs_a_person
+}
+
+run_new_scripts() {
+    names=$(script_names)
+    [ -n "$names" ] || return 0
+    for name in $names; do find_script "$name"; done
+    sql "CREATE DATABASE IF NOT EXISTS ${record%.*};
+        CREATE TABLE IF NOT EXISTS $record (
+            name VARCHAR(253) COLLATE ascii_bin PRIMARY KEY,
+            sha256 CHAR(64) NOT NULL,
+            started DATETIME NOT NULL,
+            finished DATETIME
+        ) ENGINE = InnoDB;"
+    for name in $names; do
+        find_script "$name"
+        digest=$(read_script | sha256sum | cut -c1-64)
+        state=$(sql "SELECT IF(finished IS NULL, 'unfinished', IF(sha256 = '$digest', 'done', 'edited'))
+            FROM $record WHERE name = '$name';")
+        case $state in
+        '') run_script "$name" "$digest" ;;
+        done) echo "the init script $name has run before" ;;
+        edited) echo "the init script $name was edited after it ran, and is skipped. Put changes into a new script" ;;
+        *) fail_unfinished "$name" 1 ;;  # the Job that this one replaces may yet finish it
+        esac
+    done
+}
+
+wait_for_source
+create_databases
+for user in $ACCOUNTS; do create_account "$user" %; done
+grant_privileges
+[ -z "$EXPORTER" ] || create_exporter_account
+run_new_scripts

@@ -1,14 +1,19 @@
 {{- /* The arguments of the Job that generates each Secret that the values do not name. */}}
 {{- $secrets := include "mysql.secrets" . | fromYaml }}
 {{- $users := dict "root" "root" "source" "kingbus" "sourceAdmin" "kingbus_admin" }}
-{{- if .Values.application.database }}
-{{- $_ := set $users "application" .Values.application.user }}
-{{- end }}
 {{- $arguments := list }}
 {{- range $key, $user := $users }}
 {{- if not (get $.Values.secrets $key) }}
 {{- $arguments = concat $arguments (list "--account" (get $secrets $key) $user) }}
 {{- end }}
+{{- end }}
+{{- range (include "mysql.accounts" . | fromJson).accounts }}
+{{- if .generated }}
+{{- $arguments = concat $arguments (list "--account" .secret .name) }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.metrics | default dict).enabled (not .Values.secrets.metrics) }}
+{{- $arguments = concat $arguments (list "--account" (include "mysql.exporterSecret" .) "mysqld_exporter") }}
 {{- end }}
 {{- if not .Values.secrets.replicas }}
 {{- $arguments = concat $arguments (list "--users" $secrets.replicas "repl") }}
