@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import yaml
 from support import golden
@@ -51,3 +52,23 @@ def test_crd_page_is_current():
         schema = version["schema"]["openAPIV3Schema"]["properties"][part]
         lines += [f"## `{part}`\n", "| field | type | default | meaning |", "|---|---|---|---|", *rows(schema), ""]
     golden.check(ROOT / "docs/reference/crd.md", "\n".join(lines))
+
+
+def words_that_need_quotes(schema, key=""):
+    """Yield each field with a value of its enum that YAML 1.1, and so kubectl and Helm, does not read as a string."""
+    for value in schema.get("enum", ()):
+        if isinstance(value, str) and (value in ("Y", "N", "y", "n") or not isinstance(yaml.safe_load(value), str)):
+            yield key, value
+    for name, field in schema.get("properties", {}).items():
+        yield from words_that_need_quotes(field.get("items", field), name)
+
+
+def test_no_page_message_or_example_has_an_enum_value_that_yaml_reads_as_a_boolean():
+    (version,) = yaml.safe_load((ROOT / "crds/binlogclusters.yaml").read_text())["spec"]["versions"]
+    words = set(words_that_need_quotes(version["schema"]["openAPIV3Schema"]["properties"]["spec"]))
+    assert ("mode", "Off") in words
+    unquoted = re.compile("|".join(rf"\b{key}: +{value}\b" for key, value in words))
+    folders = ("docs", "deploy", "crds", "node", "operator")
+    files = [ROOT / "README.md", *(file for folder in folders for file in (ROOT / folder).rglob("*"))]
+    texts = (file for file in files if file.suffix in (".md", ".yaml", ".tpl", ".txt", ".py"))
+    assert [str(file.relative_to(ROOT)) for file in texts if unquoted.search(file.read_text())] == []
