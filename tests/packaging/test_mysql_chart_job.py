@@ -161,6 +161,21 @@ def test_line_ending_of_a_secret_is_not_part_of_the_password(site, ending):
     assert site.sql("SELECT CURRENT_USER()", user="app", password="two words ") == [("app@%",)]
 
 
+@pytest.mark.parametrize("on_server", ["Secret-2", "\ufeffSecret-2\r"], ids=["this chart", "an earlier chart"])
+def test_root_secret_from_windows_works_whichever_chart_has_set_up_the_server(site, on_server):
+    def set_password(password):
+        for (host,) in site.sql("SELECT host FROM mysql.user WHERE user = 'root'"):
+            site.sql(f"ALTER USER root@'{host}' IDENTIFIED BY '{password}'")
+
+    site.files["kingbus-mysql-root"] = {"password": "\ufeffSecret-2\r\n"}
+    site.render()
+    set_password(on_server)
+    try:
+        site.run_job()
+    finally:
+        set_password(ROOT_PASSWORD)
+
+
 def test_refused_login_fails_and_names_the_secret(site):
     site.files["mine"] = {"password": "outdated"}
     site.render(secrets={"root": "mine"})
@@ -287,6 +302,8 @@ def test_exporter_reads_all_its_metrics_and_does_not_pass_a_fence(site):
         results = [line.split()[-1] for line in scrape() if line.startswith("mysql_exporter_collector_success")]
         assert set(results) == {"1"}
         assert site.error("CREATE TABLE app.t (n INT)", user="mysqld_exporter", password=AWKWARD) == 1142
+        site.sql("ALTER USER mysqld_exporter@'127.0.0.1' REQUIRE SSL")
+        assert "mysql_up 1" in scrape()
         site.sql("SET GLOBAL offline_mode = ON")
         assert "mysql_up 0" in scrape()
 

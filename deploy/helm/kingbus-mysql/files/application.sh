@@ -14,6 +14,7 @@ needs_a_person=3
 # The record is in the database, so that it shares the fate of the data in a failover, a reinstallation and a restore.
 record=kingbus_chart.init_scripts
 line_ends=$(printf '\n\r')
+byte_order_mark=$(printf '\357\273\277')
 
 fail() {
     printf '%s\n' "$1" >&2
@@ -27,7 +28,7 @@ password() {
 }
 
 on_source() {
-    MYSQL_PWD=$(password root) mysql --host="$SOURCE_HOST" --port="$SOURCE_PORT" --user=root \
+    MYSQL_PWD=$root_password mysql --host="$SOURCE_HOST" --port="$SOURCE_PORT" --user=root \
         --ssl-mode=VERIFY_IDENTITY --ssl-ca="$SOURCE_CA" --connect-timeout=2 --default-character-set=utf8mb4 \
         --skip-column-names "$@"
 }
@@ -37,9 +38,19 @@ sql() {
     printf '%s\n' "SET SESSION sql_mode = '', autocommit = ON;" "$1" | on_source --binary-mode
 }
 
+# Sets `root_password`, and `answer` to the source's read_only or the client's error.
+log_in() {
+    # A server that an earlier chart has set up has kept a byte order mark and a carriage return in the password.
+    for root_password in "$(password root | sed "1s/^$byte_order_mark//")" "$(cat "$PASSWORDS/root")"; do
+        answer=$(on_source -e 'SELECT @@read_only' 2>&1) && return
+        case $answer in 'ERROR 1045'*) ;; *) break ;; esac
+    done
+    return 1
+}
+
 wait_for_source() {
     reported=
-    until answer=$(on_source -e 'SELECT @@read_only' 2>&1) && [ "$answer" = 0 ]; do
+    until log_in && [ "$answer" = 0 ]; do
         case $answer in
         1) answer="the server is read-only" ;;
         'ERROR 200'[2356]* | 'ERROR 2013'* | 'ERROR 3032'* | 'ERROR 1040'* | 'ERROR 1053'*) ;;  # absent, fenced or busy
