@@ -229,6 +229,40 @@ def test_privileged_pod_settings_require_permission_to_create_pods(
     namespace.run(scenario, tenant)
 
 
+def test_rolling_update_requires_permission_to_delete_pods(tenant: Configuration, namespace: Namespace) -> None:
+    mine = with_field(minimal_cluster(), "metadata.namespace", namespace.name)
+    secrets: Json = {"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}
+    clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
+
+    def updating(name: str, digest: str = "1") -> Json:
+        return with_field(
+            mine, "spec.source.failover", {"rollingUpdate": {"statefulSet": name, "templateDigest": digest}}
+        )
+
+    async def scenario(api: Api) -> None:
+        async def is_refused() -> bool:
+            return "requires permission to delete pods" in await refusal(api, updating("other"))
+
+        async def is_allowed() -> bool:
+            return not await refusal(api, updating("other"))
+
+        async with Api(namespace.plane.admin) as admin:
+            await grant(admin, namespace, clusters, secrets)
+            await wait_allowed(
+                api, ("BinlogCluster", namespace.name, "orders"), ("Secret", namespace.name, "orders-tls")
+            )
+            await eventually(is_refused)
+            await admin.apply(updating("mysql"), manager="a-person")
+            assert not await refusal(api, updating("mysql", digest="2"))
+            assert await is_refused()
+            await grant(
+                admin, namespace, clusters, secrets, {"apiGroups": [""], "resources": ["pods"], "verbs": ["delete"]}
+            )
+            await eventually(is_allowed)
+
+    namespace.run(scenario, tenant)
+
+
 def test_oversized_spec_is_rejected_and_unknown_nesting_is_pruned(namespace: Namespace) -> None:
     mine = namespace.scoped(minimal_cluster())
     term: Json = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}

@@ -60,7 +60,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "spread": True,
     "source": {
         **dict.fromkeys(("endpoints", "flavor", "server_id", "semi_sync", "compression", "start", "public_keys"), True),
-        "failover": {"revision", "auto_fill", "keep_keys"},
+        "failover": {"revision", "auto_fill", "keep_keys", "rolling_update"},
     },
     "access": {"users": True, "revision": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},

@@ -247,6 +247,8 @@ def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
         takes_reads=server.takes_reads,
         lag_seconds=_seconds(server.applied_lag_seconds),
         problem=_brief(_for_plugin(server.error or server.obstacle)),
+        behind=server.behind,
+        manual_only=server.manual_only,
     )
 
 

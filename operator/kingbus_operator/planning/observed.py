@@ -89,6 +89,8 @@ class ServerView:
     takes_reads: bool = False
     lag_seconds: float | None = None  # None unless it is a replica
     problem: str = ""
+    behind: bool = False  # whether it lags too much for a switchover
+    manual_only: bool = False
 
     @property
     def answers(self) -> bool:
@@ -118,6 +120,33 @@ class ServerPodView:
     terminating: bool = False
     hostname: str = ""  # its name below a headless Service
     labels: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ServerSetPodView:
+    """A pod of the servers' StatefulSet. `running` and `started` are about the container of its server."""
+
+    name: str
+    ordinal: int
+    uid: str
+    is_updated: bool  # whether it has the StatefulSet's current template
+    is_leaving: bool  # whether it is terminating, or no longer wanted
+    ready: bool
+    seconds_since_change: float  # of `ready`
+    running: bool
+    started: bool  # whether it has passed its startup probe
+    stuck: str | None = None  # why it cannot start or keeps crashing
+    crashing_container: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ServerSetView:
+    """The StatefulSet that ``source.failover.rollingUpdate`` names."""
+
+    updates_on_delete: bool
+    is_observed: bool  # whether its controller has seen its current spec
+    pods: tuple[ServerSetPodView, ...]
+    missing_pods: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +304,7 @@ class Observed:
     source_services: Sequence[SourceServiceView] = ()
     """With failover: the Services of the servers, as far as the operator may read them."""
     server_pods: Sequence[ServerPodView] = ()
+    server_set: ServerSetView | None = None
     zones: Mapping[str, str | None] = field(default_factory=dict)
     """The zone of each pod's host: '' if it has none, and None if the operator cannot read that Kubernetes node."""
 

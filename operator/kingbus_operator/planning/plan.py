@@ -18,7 +18,7 @@ Each plan is computed from a fresh observation, without stored state, so the ope
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from kingbus_node.util.problems import Problem
 from kingbus_operator.api import KIND
@@ -71,6 +71,8 @@ from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.reads import empty_stale_read_service, read_name_problems
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
+from kingbus_operator.planning.server_updates import ClusterState, ServerUpdate, plan_server_update
+from kingbus_operator.planning.servers import takes_writes
 from kingbus_operator.planning.sizing import pods_wanted, target_size
 from kingbus_operator.planning.spread import keeps_one_pod_per_host
 from kingbus_operator.planning.steps import due_steps
@@ -97,7 +99,13 @@ class Plan:
     """Errors of node commands that got no response. The next observation shows whether those nodes are gone."""
     updating: bool = False  # whether an operator update is in progress
     fill: FillPlan | None = None
+    servers: ServerUpdate = field(default_factory=ServerUpdate)
     is_applied: bool = False  # whether the leader works with the settings of this spec
+
+    @property
+    def cluster_actions(self) -> list[Action]:
+        """The actions other than the restart of a database server, which has its own progress."""
+        return [action for action in self.actions if action != self.servers.restart]
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,10 +156,13 @@ def plan(desired: Desired, observed: Observed) -> Plan:
 def _plan_while_paused(desired: Desired, observed: Observed) -> Plan:
     """Change nothing, except that ``reclaim: Retain`` takes effect on the claims."""
     resumed = replace(desired.cluster, spec=desired.cluster.spec.model_copy(update={"paused": False}))
-    is_applied = plan(replace(desired, cluster=resumed), observed).is_applied
+    if_resumed = plan(replace(desired, cluster=resumed), observed)
     retains = desired.cluster.spec.storage.reclaim is Reclaim.RETAIN
     actions = tuple(_update_claim_owners(desired, observed)) if retains else ()
-    return Plan(actions, is_applied=is_applied)
+    servers = ServerUpdate()
+    if if_resumed.servers.progress is not None:
+        servers = ServerUpdate("the servers' pods are not updated while spec.paused is true")
+    return Plan(actions, servers=servers, is_applied=if_resumed.is_applied)
 
 
 def _plan_to_keep_source(desired: Desired, observed: Observed, view: Quorum | None, source: str) -> Plan:
@@ -177,6 +188,9 @@ def _plan_changes(
     fill = _fill(desired, observed, view, inputs)
     steps = due_steps(desired, observed, view, statefulset, applies, deferred=wanted.is_update_deferred)
     step = next(steps, None)
+    has_source_settings = unlisted is None and not source_changes
+    is_applied = has_source_settings and _is_leader_up_to_date(observed, view, wanted, applies)
+    servers = _update_servers(desired, observed, view, are_nodes_settled=is_applied and step is None)
 
     actions: list[Action] = [
         *_update_labels(observed, view),  # first, because a Service selects by them
@@ -198,6 +212,8 @@ def _plan_changes(
         actions.append(fill.start)
     if step is not None and step.action is not None:
         actions.append(step.action)
+    elif servers.restart is not None:
+        actions.append(servers.restart)
 
     problems = [
         *archive_problems(view),
@@ -206,11 +222,11 @@ def _plan_changes(
         *reload_problems(reloading),
         *read_name_problems(inputs),
         *_read_token_problems(inputs),
+        *servers.problems,
     ]
     if unlisted is not None:
         problems.append(unlisted_source_problem(unlisted))
 
-    has_source_settings = unlisted is None and not source_changes
     has_pods_of_other_release = any(pod.release not in (None, desired.image) for pod in observed.pods)
     return Plan(
         actions=tuple(actions),
@@ -219,7 +235,8 @@ def _plan_changes(
         update_delay=wanted.update_delay,
         updating=has_pods_of_other_release and not wanted.is_update_deferred,
         fill=fill,
-        is_applied=has_source_settings and _is_leader_up_to_date(observed, view, wanted, applies),
+        servers=servers,
+        is_applied=is_applied,
     )
 
 
@@ -266,6 +283,16 @@ def _fill(desired: Desired, observed: Observed, view: Quorum | None, inputs: Inp
     if (settings := desired.cluster.spec.source.auto_fill) is None or desired.now is None:
         return None
     return plan_fill(inputs, settings, observed.fill_job, None if view is None else view.node, desired.now)
+
+
+def _update_servers(
+    desired: Desired, observed: Observed, view: Quorum | None, *, are_nodes_settled: bool
+) -> ServerUpdate:
+    if (update := desired.cluster.spec.source.rolling_update) is None:
+        return ServerUpdate()
+    leader = None if view is None else view.node
+    cluster = ClusterState(leader, takes_writes(desired, observed, leader), are_nodes_settled)
+    return plan_server_update(update.stateful_set, observed.server_set, cluster)
 
 
 def _is_outdated(observed: Observed, inputs: Inputs) -> bool:

@@ -5,8 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kingbus_operator.api.types import Json
+from kingbus_operator.build.common import Names
 from kingbus_operator.planning.actions import Event
-from kingbus_operator.planning.observed import NodeView, ServerView, SourceChangeView, dig, dig_list
+from kingbus_operator.planning.observed import Desired, NodeView, Observed, ServerView, SourceChangeView, dig, dig_list
+
+
+def takes_writes(desired: Desired, observed: Observed, leader: NodeView | None) -> bool:
+    """Return whether the source's Service leads to a server, and the leader knows of no failure of that server."""
+    name = Names(desired.cluster.name, desired.cluster.namespace).source
+    if leader is None or not dig_list(observed.objects.get(("EndpointSlice", name)), "endpoints"):
+        return False
+    return not is_source_failing(leader)
+
+
+def is_source_failing(leader: NodeView) -> bool:
+    is_down = leader.health is not None and leader.health[0] == "down"  # also if the source answers, but commits hang
+    return is_down or any(server.state != "up" for server in leader.servers if server.role == "source")
 
 
 def servers_status(leader: NodeView | None, current: Json) -> Json:

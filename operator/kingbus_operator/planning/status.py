@@ -35,7 +35,7 @@ from kingbus_operator.planning.placement import AT_RISK_REASONS, SURVIVES_HOST_L
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.rejoins import rejoin_events, rejoin_status
-from kingbus_operator.planning.rollout import rollout_conditions, stalled_conditions
+from kingbus_operator.planning.rollout import Report, rollout_conditions, stalled_conditions
 from kingbus_operator.planning.servers import servers_status, source_events
 from kingbus_operator.planning.volume_ownership import foreign_pods, own_cluster, required_volumes
 
@@ -98,7 +98,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
         result["lastBackup"] = _last_backup(view, current)
     result |= rejoin_status(cluster.spec.source, leader, current)
     result |= servers_status(leader, current)
-    conditions = _conditions(desired, observed, plan, view, _no_leader_problems(observed, current, now))
+    problems = [*_problems(observed, plan, view), *_no_leader_problems(observed, current, now)]
+    conditions = _conditions(desired, observed, plan, view, problems)
     conditions += _routable_condition(desired, observed)
     if plan.fill is not None:
         conditions.append(Condition("Filled", plan.fill.is_filled, plan.fill.reason, plan.fill.message))
@@ -109,7 +110,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     result["phase"] = _phase(desired, conditions)
     conditions.append(health := _healthy_condition(conditions, view, placement.caveat))
     result["verdict"] = _truncate(f"{health.reason}: {as_written(health.message)}")
-    conditions += rollout_conditions(desired, observed, leader, conditions, is_applied=applied == cluster.generation)
+    report = Report(conditions, problems, plan.servers.progress, is_applied=applied == cluster.generation)
+    conditions += rollout_conditions(desired, observed, leader, report, current, now)
     result["conditions"] = [
         one.to_json(applied if one.holds and one.kind in _FROM_LEADER else cluster.generation, current, now)
         for one in conditions
@@ -183,15 +185,15 @@ def _health_events(before: Json, after: Json) -> Iterator[Event]:
 
 
 def _conditions(
-    desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, extra: Sequence[Problem]
+    desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, problems: Sequence[Problem]
 ) -> list[Condition]:
-    """Return the conditions that every cluster has, and Protected. `extra` has further problems for Degraded."""
+    """Return the conditions that every cluster has, and Protected."""
     return [
         _ready_condition(desired, observed, plan, view),
         _quorum_condition(view),
         _source_condition(observed, view),
         _progressing_condition(desired, plan),
-        _degraded_condition([*_problems(observed, plan, view), *extra]),
+        _degraded_condition(problems),
         *_protected_condition(desired, view),
     ]
 
@@ -230,7 +232,7 @@ def _progressing_condition(desired: Desired, plan: Plan) -> Condition:
         delay = f"; {plan.update_delay}" if plan.update_delay is not None else ""
         return Condition("Progressing", True, "Reconciling", f"{plan.progress}{delay}")
     # Describing a new pod is routine, and changes nothing that the spec asks for.
-    changes = [action for action in plan.actions if not isinstance(action, DescribeServerPods | ReportPlaces)]
+    changes = [action for action in plan.cluster_actions if not isinstance(action, DescribeServerPods | ReportPlaces)]
     if changes:
         return Condition("Progressing", True, "Reconciling", f"changes being applied: {len(changes)}")
     if plan.update_delay is not None:
@@ -418,11 +420,11 @@ def _suspension_problems(observed: Observed) -> Iterator[Problem]:
 def progress_marker(plan: Plan, observed: Observed) -> object:
     """Return a value that changes between reconciliations while there is progress; None if there is nothing to do."""
     if plan.progress is None:
-        return sorted(map(subject, plan.actions)) or None
+        return sorted(map(subject, plan.cluster_actions)) or None
     view = quorum(observed)
     learners = [(member.name, member.index) for member in view.members if member.joining] if view is not None else []
     copied = [pod.node.copied for pod in observed.pods if pod.node is not None]
-    return re.sub(r"[\d.]+ s\b", "", plan.progress), learners, copied, len(plan.actions)
+    return re.sub(r"[\d.]+ s\b", "", plan.progress), learners, copied, len(plan.cluster_actions)
 
 
 def stall_problem(cluster: str, plan: Plan) -> Problem:
@@ -431,7 +433,7 @@ def stall_problem(cluster: str, plan: Plan) -> Problem:
         summary = "node commands have been failing for at least five minutes"
         return Problem("Standstill", summary, cause="; ".join(plan.failures))
     if plan.progress is None:
-        changed = ", ".join(sorted(set(map(subject, plan.actions))))
+        changed = ", ".join(sorted(set(map(subject, plan.cluster_actions))))
         summary = (
             f"the operator's changes to {changed} keep being reverted: `kubectl get -o yaml --show-managed-fields` "
             "shows the last writer"

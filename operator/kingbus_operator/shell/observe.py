@@ -51,23 +51,11 @@ from kingbus_operator.planning.observed import (
     host_of,
     ordinal_in,
 )
+from kingbus_operator.shell import pod_status
 from kingbus_operator.shell.jobs import read_job, stalled_backup_jobs
 from kingbus_operator.shell.refused_pods import refused_pods
+from kingbus_operator.shell.server_set import read_server_set
 from kingbus_operator.shell.source_services import server_pods, source_services
-
-_STUCK = frozenset(
-    (
-        "CrashLoopBackOff",
-        "CreateContainerConfigError",
-        "CreateContainerError",
-        "ErrImageNeverPull",
-        "ErrImagePull",
-        "ImagePullBackOff",
-        "InvalidImageName",
-        "RunContainerError",
-    )
-)
-
 
 _OVERDUE_SECONDS = 60.0
 """Seconds past a pod's grace period after which its kubelet is presumed to be down."""
@@ -144,6 +132,7 @@ async def observe(
         source_services=services,
         # Pods in other namespaces are left out: the cluster's owner may have no right to see them.
         server_pods=await server_pods(api, [one for one in services if one.namespace == cluster.namespace]),
+        server_set=await read_server_set(api, cluster, now),
     )
     certificates = Certificates(ca, tls) if ca or tls else None
     return Observation(observed, certificates, admin.get("token"), targets, admin.get(READ_TOKEN))
@@ -249,11 +238,8 @@ async def _pod(
 
 
 def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
-    by_type = {dig(found, "type"): found for found in dig_list(body, "status", "conditions")}
-    ready = by_type.get("Ready")
-    since = dig(ready, "lastTransitionTime") or dig(body, "metadata", "creationTimestamp")
     end = dig(body, "metadata", "deletionTimestamp")
-    is_ready = dig(ready, "status") == "True"
+    is_ready = pod_status.is_ready(body)
     return PodView(
         name=str(dig(body, "metadata", "name")),
         ordinal=ordinal,
@@ -270,32 +256,14 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         role_label=_text(dig(body, "metadata", "labels", ROLE_LABEL)),
         cluster_label=_text(dig(body, "metadata", "labels", CLUSTER_LABEL)),
         env_cluster=_env_cluster(container_field(dig(body, "spec", "containers"), "env")),
-        stuck=_stuck_reason(body, by_type),
+        stuck=pod_status.stuck_reason(body, container_field(dig(body, "status", "containerStatuses"), "state")),
         has_run=_has_run(body),
         host=host_of(body),
         zone_label=_text(dig(body, "metadata", "labels", ZONE_LABEL)) or "",
-        waits_for_own_host=_is_unschedulable(by_type) and needs_own_host(dig(body, "spec")),
+        waits_for_own_host=pod_status.is_unschedulable(body) and needs_own_host(dig(body, "spec")),
         started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
-        unready_seconds=0.0
-        if is_ready or since is None
-        else (now - datetime.fromisoformat(str(since))).total_seconds(),
+        unready_seconds=0.0 if is_ready else pod_status.seconds_since_readiness_changed(body, now),
     )
-
-
-def _stuck_reason(body: Json, conditions: Mapping[object, object]) -> str | None:
-    if dig(body, "status", "phase") == "Failed":
-        return f"it failed: {dig(body, 'status', 'reason') or dig(body, 'status', 'message') or 'no reason given'}"
-    if _is_unschedulable(conditions):
-        return f"it cannot be scheduled: {dig(conditions.get('PodScheduled'), 'message')}"
-    state = container_field(dig(body, "status", "containerStatuses"), "state")
-    reason = dig(state, "waiting", "reason")
-    if reason in _STUCK:
-        return f"{reason}: {dig(state, 'waiting', 'message') or 'no message'}"
-    return None
-
-
-def _is_unschedulable(conditions: Mapping[object, object]) -> bool:
-    return dig(conditions.get("PodScheduled"), "reason") == "Unschedulable"
 
 
 def _has_run(body: Json) -> bool:

@@ -283,7 +283,8 @@ class Reconciler:
         phase = await self._write_status(desired, observed, planned, body, now)
         self._metrics.set_phase(namespace, name, phase)
         interval = DEGRADED_INTERVAL if planned.problems else RESYNC
-        return (PROGRESS_INTERVAL if planned.actions or planned.progress is not None else interval), refused
+        is_changing = planned.actions or planned.progress is not None or planned.servers.progress is not None
+        return (PROGRESS_INTERVAL if is_changing else interval), refused
 
     def _update_limit_reached(self, cluster: tuple[str, str], now: datetime) -> bool:
         """Return whether other clusters use up the limit on concurrent updates. Stalled updates do not count."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from unit.operator.model import Model, desired, spec
-from unit.operator.statuses import status_of
+from unit.operator.statuses import NOW, status_of
 
 from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.plan import plan
@@ -35,6 +35,8 @@ class FailoverCluster:
             "gtid": {"executed": "0-1-5"},
             "servers": [server(DB, "source"), server(DB2, applied_lag_seconds=0.04, takes_reads=True)],
         }
+        self.problems = []
+        self.server_set = None
         self.stored = {}
         self.write_status()
 
@@ -48,12 +50,13 @@ class FailoverCluster:
         reported, seen = node_view(self.report, {}), self.world.observed()
         names = "protected", "executed", "servers", "source_change", "failover_obstacle", "health", "archive", "rejoins"
         fields = {name: getattr(reported, name) for name in names}
-        return replace(seen, pods=[replace(pod, node=pod.node and replace(pod.node, **fields)) for pod in seen.pods])
+        pods = [replace(pod, node=pod.node and replace(pod.node, **fields)) for pod in seen.pods]
+        return replace(seen, pods=pods, problems=self.problems, server_set=self.server_set)
 
     def plan(self):
         return plan(self.world.wanted, self.observed())
 
-    def write_status(self):
+    def write_status(self, now=NOW):
         """Store the status, and return the type and the reason of each Event that this creates."""
-        before, self.stored = self.stored, status_of(self.world, self.observed(), self.stored)
+        before, self.stored = self.stored, status_of(self.world, self.observed(), self.stored, now)
         return [f"{event.type} {event.reason}" for event in events(before, self.stored)]

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 from unit.operator.failover_model import DB, DB2, FailoverCluster, server
 from unit.operator.model import running
-from unit.operator.statuses import condition
+from unit.operator.statuses import LATER, NOW, condition
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.status import Status
 from kingbus_operator.build.common import RESTARTED_ANNOTATION
 from kingbus_operator.planning.actions import RestartPod
 
+PAST_DEADLINE = "2026-01-01T00:10:00Z"
 FAILOVER = {"time": 1800000000, "former": DB, "to": DB2, "reason": "db:3306 has crashed"}
 
 
@@ -24,6 +26,12 @@ def true_for_this_generation(cluster):
     generation = cluster.world.wanted.cluster.generation
     conditions = cluster.stored["conditions"]
     return {one["type"] for one in conditions if (one["status"], one["observedGeneration"]) == ("True", generation)}
+
+
+def rollout(cluster):
+    """Return the one of Reconciling and Stalled that is True, and its reason."""
+    (kind,) = true_for_this_generation(cluster) & {"Reconciling", "Stalled"}
+    return kind, condition(cluster.stored, kind)["reason"]
 
 
 def test_leaders_report_counts_only_once_it_has_the_new_settings(cluster):
@@ -55,8 +63,44 @@ def test_rollout_has_not_finished_while_no_server_takes_writes(cluster):
 
     cluster.report["servers"][0]["state"] = "down"
     cluster.report["next_failover"] = {"state": "blocked", "text": "no candidate can be promoted"}
+    cluster.report["verdict"] = {"state": "down", "summary": "the source is down"}
     cluster.write_status()
-    assert true_for_this_generation(cluster) & {"Reconciling", "Stalled"} == {"Stalled"}
+    assert rollout(cluster) == ("Reconciling", "FailoverBlocked"), "the source's pod may be starting"
+    cluster.write_status(PAST_DEADLINE)
+    assert rollout(cluster) == ("Stalled", "FailoverBlocked")
+
+
+def test_pod_that_waits_for_a_host_stalls_the_rollout_only_after_the_deadline(cluster):
+    cluster.world.unschedulable.add(3)
+    cluster.world.change(replicas=5)
+    for _ in range(10):
+        cluster.world.step()
+    for now in NOW, LATER:
+        cluster.write_status(now)
+        assert rollout(cluster) == ("Reconciling", "PodStuck")
+    for _ in range(2):
+        cluster.write_status(PAST_DEADLINE)
+        assert rollout(cluster) == ("Stalled", "PodStuck")
+
+    cluster.world.change(priority_class_name="high")
+    for _ in range(2):
+        cluster.write_status(PAST_DEADLINE)
+        assert rollout(cluster) == ("Reconciling", "PodStuck"), "the new spec may be the cure"
+
+
+def test_new_obstacle_does_not_stall_a_long_rollout(cluster):
+    cluster.route([])
+    cluster.write_status()
+    cluster.problems = [Problem("UsersSecretMissing", "Secret users does not exist")]
+    for _ in range(2):
+        cluster.write_status(PAST_DEADLINE)
+        assert rollout(cluster) == ("Reconciling", "UsersSecretMissing")
+
+
+def test_lasting_problem_stalls_the_rollout_at_once_also_behind_another(cluster):
+    cluster.problems = [Problem("PodsRefused", "exceeded quota"), Problem("NameTaken", "the Service exists")]
+    cluster.write_status()
+    assert rollout(cluster) == ("Stalled", "NameTaken")
 
 
 def test_status_lists_the_servers(cluster):

@@ -146,6 +146,12 @@ spec:
       expression: >-
         variables.issued == '' || size(object.spec.access.tls.?dnsNames.orValue([])) == 0
         || authorizer.group('cert-manager.io').resource('certificates').namespace(request.namespace).check('create').allowed()
+    - message: "source.failover.rollingUpdate requires permission to delete pods in this namespace: ask an administrator"
+      expression: >-
+        !object.spec.source.?failover.?rollingUpdate.hasValue()
+        || (oldObject != null && object.spec.source.failover.rollingUpdate.statefulSet
+        == oldObject.spec.source.?failover.?rollingUpdate.?statefulSet.orValue(''))
+        || authorizer.group('').resource('pods').namespace(request.namespace).check('delete').allowed()
     # A user who configures pods can mount any Secret, or reach the host.
     - expression: >-
         size(variables.pods) == 0
