@@ -82,12 +82,12 @@ databases: []
 #       - {database: reports, privileges: [ALL]}
 users: []
 
-# SQL that runs once, as root, in application.database. The keys are file names that end in .sql or .sql.gz, and the
-# scripts of all three values run in the order of their names. For example:
+# SQL that runs once, as root, in application.database. The keys are file names that end in .sql. The scripts of all
+# three values run in the order of their names. For example:
 #   01-schema.sql: |
 #     CREATE TABLE orders (id BIGINT PRIMARY KEY);
 initdbScripts: {}
-# The name of a ConfigMap, and that of a Secret, with further scripts.
+# The name of a ConfigMap, and that of a Secret, with further scripts. These may also end in .sql.gz.
 initdbScriptsConfigMap: ""
 initdbScriptsSecret: ""
 
