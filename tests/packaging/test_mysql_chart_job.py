@@ -182,8 +182,9 @@ def test_refused_login_fails_and_names_the_secret(site):
     assert "the Secret mine" in site.run_job(exit_code=1)
 
 
-def test_job_waits_for_a_writable_source(site):
-    site.sql("SET GLOBAL read_only = ON")
+@pytest.mark.parametrize("closed_by", ["read_only", "offline_mode"])
+def test_job_waits_for_a_writable_source(site, closed_by):
+    site.sql(f"SET GLOBAL {closed_by} = ON")
     site.render()
     command, variables = site.job()
     with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True) as job:
@@ -191,7 +192,7 @@ def test_job_waits_for_a_writable_source(site):
             assert "read-only" in job.stdout.readline()
             assert site.sql("SHOW DATABASES LIKE 'app'") == []
         finally:
-            site.sql("SET GLOBAL read_only = OFF")
+            site.sql(f"SET GLOBAL {closed_by} = OFF")
         assert job.wait(120) == 0
 
 

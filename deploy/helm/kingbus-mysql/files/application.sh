@@ -38,11 +38,11 @@ sql() {
     printf '%s\n' "SET SESSION sql_mode = '', autocommit = ON;" "$1" | on_source --binary-mode
 }
 
-# Sets `root_password`, and `answer` to the source's read_only or the client's error.
+# Sets `root_password`. Sets `answer` to 1 if the server is closed to writes, to 0 if not, or to the client's error.
 log_in() {
     # A server that an earlier chart has set up has kept a byte order mark and a carriage return in the password.
     for root_password in "$(password root | sed "1s/^$byte_order_mark//")" "$(cat "$PASSWORDS/root")"; do
-        answer=$(on_source -e 'SELECT @@read_only' 2>&1) && return
+        answer=$(on_source -e 'SELECT @@read_only OR @@offline_mode' 2>&1) && return
         case $answer in 'ERROR 1045'*) ;; *) break ;; esac
     done
     return 1
@@ -52,7 +52,7 @@ wait_for_source() {
     reported=
     until log_in && [ "$answer" = 0 ]; do
         case $answer in
-        1) answer="the server is read-only" ;;
+        1) answer="the server is read-only or fenced" ;;
         'ERROR 200'[2356]* | 'ERROR 2013'* | 'ERROR 3032'* | 'ERROR 1040'* | 'ERROR 1053'*) ;;  # absent, fenced or busy
         'ERROR 1045'*) fail "$SOURCE_HOST refuses root's password. Put the current one into the Secret $ROOT_SECRET" ;;
         *) fail "cannot log in to $SOURCE_HOST as root: $answer" ;;
