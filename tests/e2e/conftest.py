@@ -16,6 +16,7 @@ from support.testbeds.fixtures import Pool
 
 from e2e.database_chart import Database
 from e2e.helpers import KubectlError, Machine, Release, Sandbox, create_namespace, environment, kubectl
+from e2e.operator_upgrade import OperatorUpgrade
 
 collect_ignore_glob = [] if os.environ.get("KINGBUS_E2E") else ["test_*.py"]
 """The tests need a Kubernetes cluster; `make e2e` finds or creates one."""
@@ -76,6 +77,14 @@ def _installed(chart: Release, image: str) -> Iterator[Release]:
     yield chart
     if os.environ.get("KINGBUS_E2E_KEEP") != "1":
         chart.uninstall()
+
+
+@pytest.fixture
+def operator_upgrade(release: Release, neighbour: Release, image: str, next_image: str) -> Iterator[OperatorUpgrade]:
+    """A way to replace the operator with that of an earlier release. This release is installed again afterwards."""
+    upgrade = OperatorUpgrade(release, neighbour, image)
+    yield upgrade
+    upgrade.restore(next_image)
 
 
 @pytest.fixture

@@ -14,6 +14,7 @@ from e2e.restore_pods import MYSQL_IMAGE
 from e2e.shop import Application, Shop
 from kingbus_operator.planning.observed import dig
 
+CHART = "deploy/helm/kingbus-mysql"
 PAGE = "docs/tasks/kubernetes-run-mysql.md"
 
 
@@ -28,8 +29,8 @@ class Database(Shop):
         address = environment("E2E_ADDRESS")
         stage.secret("bucket", credentials=Path(str(store.settings()["credentials_file"])).read_text())
         self.values = {
-            "image": _image_values(MYSQL_IMAGE),
-            "kingbus": {"image": _image_values(image), "spec": {"storage": {"size": "1Gi"}}},
+            "image": image_values(MYSQL_IMAGE),
+            "kingbus": {"image": image_values(image), "spec": {"storage": {"size": "1Gi"}}},
             "storage": {"size": "1Gi"},
             "resources": {"requests": {"cpu": "100m", "memory": "512Mi"}},
             "myCnf": "innodb_buffer_pool_size = 128M",
@@ -43,17 +44,41 @@ class Database(Shop):
             },
         }
 
-    def helm(self, verb: str, **changes: object) -> None:
+    def helm(self, verb: str, *options: str, chart: str | Path = CHART, **changes: object) -> None:
         """Install or upgrade the release, and wait for its pods and for protection."""
-        self.values |= changes
-        (self.directory / "values.yaml").write_text(yaml.safe_dump(self.values))
-        self.shell.run(f"helm {verb} shop deploy/helm/kingbus-mysql -f values.yaml")
+        self.start_helm(verb, *options, chart=chart, **changes)
         self.wait_settled()
 
+    def start_helm(
+        self, verb: str, *options: str, chart: str | Path = CHART, program: str | Path = "helm", **changes: object
+    ) -> None:
+        """Run Helm with these changes to the values, and wait only as its `options` say."""
+        self.values |= changes
+        (self.directory / "values.yaml").write_text(yaml.safe_dump(self.values))
+        self.shell.run(f"{program} {verb} shop {chart} -f values.yaml {' '.join(options)}")
+
     def wait_settled(self) -> None:
-        self.shell.run("kubectl rollout status statefulset/shop-mysql --timeout=12m")
+        self.shell.run("kubectl wait blc shop --for=condition=Reconciling=false --timeout=12m")
         outputs.check(PAGE, "## Check the result", self.shell.run(*blocks(PAGE, "## Check the result")))
+        self.stage.wait(self.is_updated, "all servers to be updated and ready")
         self.stage.wait(lambda: self.stage.condition("Reconciling").get("reason") == "Finished", "the rollout to end")
+
+    def is_updated(self) -> bool:
+        found = self.stage.get("statefulset", "shop-mysql")
+        counts = {dig(found, "status", key) for key in ("replicas", "updatedReplicas", "readyReplicas")}
+        is_observed = dig(found, "status", "observedGeneration") == dig(found, "metadata", "generation")
+        return is_observed and counts == {dig(found, "spec", "replicas")}
+
+    def uid(self, pod: str) -> object:
+        """Return the uid of a pod, or None if it is terminating."""
+        metadata = self.stage.get("pod", pod)["metadata"]
+        return None if dig(metadata, "deletionTimestamp") else dig(metadata, "uid")
+
+    def move_source_to(self, pod: str) -> None:
+        if self.source() != pod:
+            self.shell.run(f"kubectl kingbus source promote {pod}.shop-mysql:3306")
+        self.wait_protected(pod)
+        self.wait_settled()
 
     def secrets(self) -> dict[str, object]:
         generated = items("secrets", self.stage.namespace, "app.kubernetes.io/part-of=kingbus,!app.kubernetes.io/name")
@@ -69,6 +94,6 @@ class Database(Shop):
         assert self.lost_commits(self.application.ledger.confirmed, self.source()) == []
 
 
-def _image_values(image: str) -> dict[str, str]:
+def image_values(image: str) -> dict[str, str]:
     repository, _, tag = image.rpartition(":")
     return {"repository": repository, "tag": tag}

@@ -34,7 +34,7 @@ from scripts.release.image import NAME, ROOT, Buildah, docker_available
 from support.tools import ToolMissing
 from support.tools.fetch import fetch_all
 
-from e2e import previous_release
+from e2e import earlier_releases
 from e2e.local import exporter_image, mysql_image, programs
 from e2e.local.cluster import Cluster, cluster_directory
 from e2e.local.node import CONTROL_PLANE, NodeFailed
@@ -79,11 +79,11 @@ def up() -> None:
         builder.archive(archives[0])
         builder.archive(archives[1], mysql_image.build(builder))
         builder.archive(archives[2], exporter_image.build(builder))
-        if (previous := previous_release.sources()) is not None:
-            if not builder.has(previous_release.IMAGE):
-                builder.build(sources=previous, name=previous_release.IMAGE)
-            archives.append(Path(scratch) / "earlier.tar")
-            builder.archive(archives[-1], previous_release.IMAGE)
+        for release, sources in earlier_releases.available().items():
+            if not builder.has(release.image):
+                builder.build(sources=sources, name=release.image)
+            archives.append(Path(scratch) / f"{release.version}.tar")
+            builder.archive(archives[-1], release.image)
         cluster.up(archives, (NAME, NEXT, MIRROR))
 
 
@@ -99,9 +99,9 @@ def _kind_up() -> None:
     names = [name.removeprefix("localhost/") for name in (NAME, NEXT, MIRROR)]
     tags = [part for name in names for part in ("--tag", name)]
     subprocess.run(["docker", "build", *tags, str(ROOT)], check=True)
-    if (previous := previous_release.sources()) is not None:
-        names.append(previous_release.IMAGE.removeprefix("localhost/"))
-        subprocess.run(["docker", "build", "--tag", names[-1], str(previous)], check=True)
+    for release, sources in earlier_releases.available().items():
+        names.append(release.image.removeprefix("localhost/"))
+        subprocess.run(["docker", "build", "--tag", names[-1], str(sources)], check=True)
     nodes = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4"}
     roles = [{"role": role} for role in ("control-plane", "worker", "worker")]
     subprocess.run(

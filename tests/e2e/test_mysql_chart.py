@@ -1,24 +1,37 @@
-"""The chart kingbus-mysql under a writer: its installation, the routine changes, and a reinstallation."""
+"""The chart kingbus-mysql under a writer: upgrades from its first release, routine changes, and a reinstallation."""
 
 from __future__ import annotations
 
 import base64
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, suppress
 
 import pymysql
 import pytest
+from support.tools import helm
 
-from e2e.database_chart import Database
-from e2e.helpers import drained
+from e2e import earlier_releases
+from e2e.database_chart import CHART, Database, image_values
+from e2e.helpers import KubectlError, drained, environment
+from e2e.operator_upgrade import OperatorUpgrade
 from e2e.shop import SCHEMA
 from kingbus_operator.planning.observed import dig
 
 SERVERS = [f"shop-mysql-{number}" for number in range(3)]
+REPLICA, SOURCE = SERVERS[:2]
+"""The roles before each upgrade. Kubernetes itself would stop this source first."""
+WAIT = "--wait", "--timeout=10m"
+_UPTIME = "SHOW GLOBAL STATUS LIKE 'Uptime'"
 
 
-@pytest.mark.timeout(2400)
-def test_chart_keeps_every_commit(database: Database) -> None:
-    database.helm("install")
+@pytest.mark.timeout(3000)
+def test_chart_keeps_every_commit(operator_upgrade: OperatorUpgrade, database: Database, image: str, capsys) -> None:
+    earlier = earlier_releases.FIRST_WITH_DATABASE_CHART
+    kingbus = database.values["kingbus"]
+    earlier_image = image_values(image) | {"tag": earlier.version}
+    database.helm(
+        "install", chart=operator_upgrade.install(earlier) / CHART, kingbus=kingbus | {"image": earlier_image}
+    )
     secrets = database.secrets()
     assert len(secrets) == 6
     log_in_as_application(database, secrets)
@@ -27,13 +40,25 @@ def test_chart_keeps_every_commit(database: Database) -> None:
     with database.application.ledger as ledger:
         database.kubectl("create", "job", "backup", "--from=cronjob/shop-backup")
         database.kubectl("wait", "job/backup", "--for=condition=Complete", "--timeout=170s")
-        change_my_cnf(database)
+        operator_upgrade.upgrade()
+        database.stage.wait(
+            lambda: database.stage.images() <= {image, environment("E2E_IMAGE_MIRROR")}, "the nodes' update"
+        )
+        database.values["kingbus"] = kingbus
+        for upgrade in (upgrade_chart, upgrade_with_wrong_option, upgrade_with_lagging_replica):
+            pause = with_one_switchover(database, upgrade)
+            with capsys.disabled():
+                print(f"\n{upgrade.__name__}: writes paused for at most {pause:.1f} s")
         stop_replica(database)
         drain_source(database)
         scale_out(database)
+        roll_back_removal_of_source(database)
+        secrets = database.secrets() | secrets
         database.shell.run("helm uninstall shop --wait --timeout=10m")
         database.shell.run("kubectl wait pods -l app.kubernetes.io/instance=shop --for=delete --timeout=10m")
-        database.helm("install")
+        database.start_helm("install", *WAIT, program=helm.ensure_4())
+        assert database.is_updated()
+        database.wait_settled()
         database.assert_no_commit_is_lost()
 
     assert database.secrets() == secrets
@@ -56,12 +81,78 @@ def log_in_as_application(database: Database, secrets: dict[str, object]) -> Non
         connection.cursor().execute("CREATE TABLE orders (id SERIAL)")
 
 
-def change_my_cnf(database: Database) -> None:
-    database.helm("upgrade", myCnf=f"{database.values['myCnf']}\nmax_connections = 321")
-    settings = "SELECT @@max_connections, @@replica_parallel_workers"
-    assert [database.sql(pod, settings).split() for pod in SERVERS[:2]] == [["321", "32"]] * 2
+def with_one_switchover(database: Database, upgrade: Callable[[Database], None]) -> float:
+    """Run an upgrade while the source has the highest ordinal. Return the longest pause in the writes."""
+    database.move_source_to(SOURCE)
+    before = [database.uid(pod) for pod in (REPLICA, SOURCE)]
+    pause = database.application.longest_pause(lambda: upgrade(database))
+    database.wait_settled()
+    assert not {database.uid(pod) for pod in (REPLICA, SOURCE)} & set(before)
     database.assert_no_commit_is_lost()
-    assert dig(database.stage.status(), "lastSourceChange", "type") == "Switchover"
+    change = database.stage.status()["lastSourceChange"]
+    assert (change["type"], database.source()) == ("Switchover", REPLICA)
+    assert change["time"] >= dig(database.stage.get("pod", REPLICA), "metadata", "creationTimestamp")
+    return pause
+
+
+def upgrade_chart(database: Database) -> None:
+    database.start_helm("upgrade", *WAIT)
+    assert database.is_updated(), "Helm 3 has waited"
+
+
+def upgrade_with_wrong_option(database: Database) -> None:
+    source, my_cnf = database.uid(SOURCE), database.values["myCnf"]
+    with pytest.raises(AssertionError, match="the update has stopped"):
+        database.start_helm("upgrade", *WAIT, program=helm.ensure_4(), myCnf=f"{my_cnf}\nmax_conections = 321")
+    assert database.stage.condition("Stalled")["reason"] == "ServerUpdateFailed"
+    database.application.wait_writing()
+    assert database.uid(SOURCE) == source
+
+    database.start_helm("upgrade", *WAIT, program=helm.ensure_4(), myCnf=f"{my_cnf}\nmax_connections = 321")
+    assert database.is_updated(), "Helm 4 has waited"
+    settings = "SELECT @@max_connections, @@replica_parallel_workers"
+    assert [database.sql(pod, settings).split() for pod in (REPLICA, SOURCE)] == [["321", "32"]] * 2
+
+
+def upgrade_with_lagging_replica(database: Database) -> None:
+    """This upgrade also adds the exporter and a script."""
+
+    def delay_replica(seconds: int) -> None:
+        change = f"CHANGE REPLICATION SOURCE TO SOURCE_DELAY = {seconds}"
+        database.sql(REPLICA, "STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD")
+
+    def is_replica_updated() -> bool:
+        with suppress(KubectlError):
+            return database.uid(REPLICA) not in (replica, None) and database.sql(REPLICA, "SELECT 1") == "1"
+        return False
+
+    def waits_for_replica() -> bool:
+        return str(database.stage.condition("Reconciling")["message"]).startswith(f"waiting to restart pod {SOURCE}")
+
+    replica, source = database.uid(REPLICA), database.uid(SOURCE)
+    delay_replica(3600)
+    database.start_helm(
+        "upgrade",
+        metrics={"enabled": True, "image": image_values(environment("E2E_IMAGE_EXPORTER"))},
+        initdbScripts={"1.sql": "CREATE TABLE once (id SERIAL); INSERT INTO once VALUES ()"},
+    )
+    database.stage.wait(is_replica_updated, "the replica's update")
+    database.stage.wait(lambda: int(database.sql(REPLICA, _UPTIME).split()[1]) > 20, "more than the operator's wait")
+    assert waits_for_replica()
+    database.application.wait_writing()
+    assert database.uid(SOURCE) == source
+
+    delay_replica(0)
+    database.wait_settled()
+    database.kubectl("wait", "job", "-l", "app.kubernetes.io/name=kingbus-mysql", "--for=condition=Complete")
+    assert database.sql(database.source(), "SELECT COUNT(*) FROM my_shop.once") == "1"
+    database.stage.wait(lambda: "\nmysql_up 1\n" in scrape(database, SOURCE), "the exporter to log in")
+
+
+def scrape(database: Database, pod: str) -> str:
+    return database.kubectl(
+        "get", "--raw", f"/api/v1/namespaces/{database.stage.namespace}/pods/{pod}:9104/proxy/metrics"
+    )
 
 
 def stop_replica(database: Database) -> None:
@@ -97,4 +188,14 @@ def scale_out(database: Database) -> None:
 
     database.stage.wait(lambda: roles() == [("Candidate", True)] * 2 + [("Source", False)], "two candidates")
     assert database.stage.restarts() == nodes
+    database.assert_no_commit_is_lost()
+
+
+def roll_back_removal_of_source(database: Database) -> None:
+    database.move_source_to(SERVERS[2])
+    database.helm("upgrade", replicas=2)
+    database.assert_no_commit_is_lost()
+    database.shell.run(f"helm rollback shop {' '.join(WAIT)}")
+    database.values["replicas"] = 3
+    database.wait_settled()
     database.assert_no_commit_is_lost()

@@ -2,52 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-from collections.abc import Iterator
-
-import pytest
 from support.kube.api import with_field
-from support.manual.documents import blocks
-from support.paths import ROOT
 from support.servers.account import credentials
-from support.tools import helm
 
-from e2e import previous_release
-from e2e.helpers import CHART, SYSTEM_NAMESPACE, Release, Sandbox, kubectl
+from e2e import earlier_releases
+from e2e.helpers import Sandbox, kubectl
+from e2e.operator_upgrade import OperatorUpgrade
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
-CRD = "binlogclusters.kingbus.io"
 
-
-@pytest.fixture
-def former(release: Release, neighbour: Release, image: str, next_image: str) -> Iterator[None]:
-    """Replace this release with a fresh installation of the previous one."""
-    if os.environ["KINGBUS_E2E"] == "given" or (sources := previous_release.sources()) is None:
-        pytest.skip("there is no image of the earlier release: git's history and a cluster made here are needed")
-    repository = f"image.repository={image.rpartition(':')[0]}"
-    options = ("--namespace", SYSTEM_NAMESPACE, "--wait", "--timeout", "115s", "--set", repository)
-    for each in (neighbour, release):
-        each.uninstall()
-    try:
-        kubectl("delete", "crd", CRD)
-        done = helm.run("install", release.name, sources / previous_release.CHART, *options)
-        assert done.returncode == 0, done.stderr + release.diagnostics()
-        yield
-    finally:
-        kubectl("apply", "--server-side", "--force-conflicts", "-f", str(CHART / "crds"))
-        release.install(image)
-        neighbour.install(next_image)
-
-
-def _run_shell(commands: str) -> None:
-    """Run shell commands with helm on the PATH."""
-    path = f"{helm.ensure().parent}:{os.environ['PATH']}"
-    subprocess.run(["sh", "-exc", commands], cwd=ROOT, env={**os.environ, "PATH": path}, check=True, timeout=180)
-
-
-def test_upgrade_from_previous_release(former: None, stage: Sandbox, image: str) -> None:
-    del former
+def test_upgrade_from_previous_release(operator_upgrade: OperatorUpgrade, stage: Sandbox, image: str) -> None:
+    operator_upgrade.install(earlier_releases.FIRST)
     # The previous release cannot handle mutating admission, and its pods have no resource requests.
     kubectl("label", "namespace", stage.namespace, "platform-")
     kubectl("delete", "resourcequota", "team", "-n", stage.namespace)
@@ -66,8 +31,7 @@ def test_upgrade_from_previous_release(former: None, stage: Sandbox, image: str)
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")
 
     with stage.load():
-        for commands in blocks("docs/tasks/kubernetes-upgrade.md", "## Run it"):
-            _run_shell(commands)
+        operator_upgrade.upgrade()
         stage.wait(lambda: stage.images() == {image}, "every pod to run this release")
         stage.wait_settled(3)
 
