@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import json
-import shlex
-import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 from support.kube.binaries import ensure
 from support.kube.control_plane import control_plane
+from support.kube.helm_hooks import run_helm
 from support.kube.shell import KubeShell
 from support.paths import ROOT
 
-from compatibility.observe import TIMEOUT
 from compatibility.versions import WITH_TUNING, earlier_ones_long, export_folder
 from kingbus_node import __version__
-from kingbus_node.demo.waiting import wait_until
 
 DATABASES = {
     "plain": {},
@@ -51,32 +46,6 @@ def objects(shell: KubeShell, selection: str) -> dict[str, Object]:
     """Return the objects that `kubectl get` lists, by kind and name."""
     listed = json.loads(shell.run(f"kubectl get {selection} -o json"))["items"]
     return {f"{one['kind']}/{one['metadata']['name']}": one for one in listed}
-
-
-def run_helm(shell: KubeShell, arguments: str, operator_code: Path) -> None:
-    """Run Helm, and the Jobs of its hooks, for which it waits. `operator_code` stands for their image."""
-    with ThreadPoolExecutor(1) as thread:
-        helm = thread.submit(shell.run, f"helm {arguments} --timeout {TIMEOUT}s")
-
-        def has_ended() -> bool:
-            for job in objects(shell, "jobs").values():
-                if "helm.sh/hook" in job["metadata"].get("annotations", {}) and not job["status"]:
-                    run_job(shell, job, operator_code)
-            return helm.done()
-
-        wait_until(has_ended, 2 * TIMEOUT, f"helm {arguments}", interval=0.2)
-        helm.result()
-
-
-def run_job(shell: KubeShell, job: Object, operator_code: Path) -> None:
-    """Do the work of the kubelet and the Job controller, which this control plane lacks."""
-    (container,) = job["spec"]["template"]["spec"]["containers"]
-    command = shlex.join([sys.executable, *container["command"][1:], *container["args"]])
-    shell.run(f"PYTHONPATH={operator_code} {command}")
-    now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
-    conditions = [{"type": kind, "status": "True"} for kind in ("SuccessCriteriaMet", "Complete")]
-    patch = json.dumps({"status": {"succeeded": 1, "startTime": now, "completionTime": now, "conditions": conditions}})
-    shell.run(f"kubectl patch job {job['metadata']['name']} --subresource=status --type=merge -p '{patch}'")
 
 
 def uids(found: dict[str, Object]) -> dict[str, str]:

@@ -1,4 +1,12 @@
-{{- define "mysql.clusterSpec" -}}
+{{/* The size of binlogs that a server keeps: a tenth of its volume. */}}
+{{- define "mysql.binlogSize" -}}
+{{- $size := .Values.storage.size }}
+{{- $unit := regexFind "[A-Za-z]+$" $size }}
+{{- $mebibytes := dict "Mi" 1 "Gi" 1024 "Ti" 1048576 "M" 0.95 "G" 953 "T" 953674 }}
+{{- divf (mulf (trimSuffix $unit $size) (get $mebibytes $unit)) 10 | int | max 1 }}Mi
+{{- end -}}
+
+{{- define "mysql.defaultClusterSpec" -}}
 {{- $secrets := include "mysql.secrets" . | fromYaml }}
 {{- $root := dict "name" $secrets.root "username" "root" "passwordKey" "password" }}
 source:
@@ -16,6 +24,7 @@ source:
     hostDownAfter: 2.5s
     {{- end }}
     rejoin: Rewind
+    purgeBinlogs: {{ include "mysql.binlogSize" . }}
     rollingUpdate:
       statefulSet: {{ include "mysql.name" . | quote }}
       templateDigest: {{ include "mysql.templateDigest" . | quote }}
@@ -33,6 +42,21 @@ access:
 bootstrap: {continueArchive: true}  # after the loss of the namespace, do not open an empty database beside the archive
 spread: {{ .Values.spread | default "Required" }}  # the operator applies it only where that leaves no existing pod pending
 services: {{ toJson (.Values.services | default dict) }}
+{{- with .Values.storage.storageClassName }}
+storage: {initialStorageClassName: {{ quote . }}}
+{{- end }}
+{{- with .Values.nodeSelector }}
+initialNodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- if include "mysql.adaptsToOpenShift" . }}
+podSecurityContext: {runAsNonRoot: true, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
+{{- end }}
 {{- with .Values.archive }}
 {{- $archive := deepCopy . }}
 {{- if and $archive.backups (not $archive.backups.credentialsSecretRef) }}
@@ -48,6 +72,16 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
+{{/* The spec of the BinlogCluster, in JSON. */}}
+{{- define "mysql.clusterSpec" -}}
+{{- $spec := include "mysql.defaultClusterSpec" . | fromYaml }}
+{{- $spec = mergeOverwrite $spec (deepCopy (.Values.kingbus.spec | default dict)) }}
+{{- if not (include "mysql.operatorUpdates" .) }}
+{{- $_ := set $spec.source.failover "mode" "Off" }}{{/* without its quotes, YAML has read it as false */}}
+{{- end }}
+{{- toJson $spec }}
+{{- end -}}
+
 {{- /* `helm upgrade` would drop these nulls before the CRD could refuse them, and the user would get all tables. */}}
 {{- if regexMatch `"(tables|include|exclude|viewsAndTriggers)":null` (toJson .Values.kingbus.spec) }}
 {{- fail "kingbus.spec.access.users: tables, or a field of it, is empty. Fill it in, or remove the key" }}
@@ -58,6 +92,6 @@ metadata:
   name: {{ .Release.Name | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "mysql.labels" . | nindent 4 }}
-spec:
-  {{- $spec := include "mysql.clusterSpec" . | fromYaml }}
-  {{- toYaml (mergeOverwrite $spec (deepCopy (.Values.kingbus.spec | default dict))) | nindent 2 }}
+  annotations:
+    kingbus.io/chart-spec: {{ include "mysql.clusterSpec" . | quote }}  # for the hook that undoes a failed upgrade
+spec: {{- include "mysql.clusterSpec" . | fromYaml | toYaml | nindent 2 }}
