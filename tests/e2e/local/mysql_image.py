@@ -14,9 +14,10 @@ from scripts.release.image import Buildah
 from kingbus_node.demo.servers import releases
 
 IMAGE = "localhost/kingbus-e2e-mysql:8.4"
+ENTRYPOINT = Path(__file__).with_name("mysql_entrypoint.sh")
 
 _PROGRAMS = "mysqld", "mysql", "mysqladmin", "mysqldump", "mysql_tzinfo_to_sql"
-_OPTIONS = """[mysqld]
+OPTIONS = """[mysqld]
 datadir = /var/lib/mysql
 socket = /var/run/mysqld/mysqld.sock
 pid-file = /var/run/mysqld/mysqld.pid
@@ -33,7 +34,7 @@ socket = /var/run/mysqld/mysqld.sock
 
 !includedir /etc/mysql/conf.d/
 """
-_DIRECTORIES = {
+DIRECTORIES = {
     "/var/lib/mysql": ("999:999", "1777"),
     "/run/mysqld": ("999:999", "1777"),
     "/var/lib/mysql-files": ("999:999", "750"),
@@ -53,14 +54,14 @@ def build(builder: Buildah, name: str = IMAGE) -> str:
     try:
         with tempfile.TemporaryDirectory() as scratch:
             options, parent = Path(scratch, "my.cnf"), Path(scratch, "parent")
-            options.write_text(_OPTIONS)
+            options.write_text(OPTIONS)
             add(options, "/etc/my.cnf", "--chmod=644")
-            for path, (owner, mode) in _DIRECTORIES.items():
+            for path, (owner, mode) in DIRECTORIES.items():
                 directory = parent / Path(path).name  # the mode applies only to what is inside the source
                 directory.mkdir(parents=True)
                 add(parent, str(Path(path).parent), f"--chown={owner}", f"--chmod={mode}")
                 directory.rmdir()
-        add(Path(__file__).with_name("mysql_entrypoint.sh"), "/usr/local/bin/docker-entrypoint.sh", "--chmod=755")
+        add(ENTRYPOINT, "/usr/local/bin/docker-entrypoint.sh", "--chmod=755")
         for part in (*(f"bin/{program}" for program in _PROGRAMS), "lib", "share/mysql"):
             add(root / part, f"/opt/mysql/{part}")
         path = "PATH=/opt/mysql/bin:/usr/local/bin:/usr/bin:/bin"

@@ -1,6 +1,8 @@
 # Creates the accounts and settings of `kingbus source prepare --candidate … --rejoin rewind` on a new server.
 # The image's entrypoint runs this once, when the volume is empty. The server is then empty and read-only.
-sql_text() { printf %s "$1" | sed "s/[\\\\']/&&/g"; }
+
+# Prints a password for an SQL string. As for the nodes, a byte order mark and final line endings are no part of it.
+sql_text() { printf %s "$1" | LC_ALL=C sed -z "s/^\xef\xbb\xbf//; s/[\r\n]*\$//; s/[\\\\']/&&/g; s/\r/\\\\r/g"; }
 
 MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql --user=root --default-character-set=utf8mb4 <<END
 SET SESSION sql_mode = '';

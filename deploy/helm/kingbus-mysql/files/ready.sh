@@ -1,9 +1,10 @@
 # The readiness probe. It passes on the writable source, and on a replica that has nearly caught up.
-# The disruption budget and rolling updates go by it, so no server is stopped before the last one can replace it again.
+# The disruption budget and updates go by it, so no server is stopped before the last one can replace it again.
 set -eu
 max_lag=10
 
-sql() { MYSQL_PWD=$(cat "$MYSQL_ROOT_PASSWORD_FILE") mysql --user=root --connect-timeout=2 --batch "$@"; }
+password=$(sh "$(dirname "$0")/root-password.sh")
+sql() { MYSQL_PWD=$password mysql --user=root --connect-timeout=2 --batch "$@"; }
 not_ready() { echo "$1"; exit 1; }
 
 # MySQL does not notice that its certificate was renewed, and the nodes refuse one that has expired.
@@ -13,9 +14,20 @@ if [ "$certificate" != "$(cat "$loaded" 2>/dev/null)" ] && sql -e 'ALTER INSTANC
     echo "$certificate" >"$loaded"
 fi
 
-access=$(sql --skip-column-names -e "SELECT IF(@@offline_mode, 'fenced', IF(@@read_only, 'read-only', 'writable'))")
-[ "$access" != fenced ] || not_ready "the server is fenced: see \`kubectl kingbus status\`"
-[ "$access" != writable ] || exit 0
+# prepare.sh installs the plugin, and sets a server_id of at least 1000.
+state=$(sql --skip-column-names -e "SELECT CASE
+    WHEN @@server_id < 1000 AND NOT EXISTS (
+        SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'rpl_semi_sync_source') THEN 'unprepared'
+    WHEN @@offline_mode THEN 'fenced'
+    WHEN NOT @@read_only THEN 'writable'
+    WHEN NOT (@@log_bin AND @@log_replica_updates) THEN 'unlogged'
+    ELSE 'replica' END")
+case $state in
+unprepared) not_ready "the server was never set up: delete its volume claim and its pod" ;;
+fenced) not_ready "the server is fenced: see \`kubectl kingbus status\`" ;;
+writable) exit 0 ;;
+unlogged) not_ready "the server cannot become the source: log_bin or log_replica_updates is off" ;;
+esac
 
 lag=$(sql --vertical -e "SHOW REPLICA STATUS FOR CHANNEL ''" | sed -n 's/^ *Seconds_Behind_Source: //p')
 case $lag in '' | NULL) not_ready "the server does not replicate: see \`kubectl kingbus status\`" ;; esac

@@ -50,16 +50,37 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if not (has $mode (list "Off" "false")) }}true{{ end -}}
 {{- end -}}
 
+{{/* Not empty if OpenShift chooses the pods' user and groups. It refuses a pod that names them. */}}
+{{- define "mysql.adaptsToOpenShift" -}}
+{{- $mode := dig "compatibility" "openshift" "adaptSecurityContext" "auto" (.Values.global | default dict) -}}
+{{- if or (eq $mode "force") (and (eq $mode "auto") (.Capabilities.APIVersions.Has "security.openshift.io/v1")) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+A security context in JSON. The argument is a list of the root context, the defaults and the user's fields. A null removes
+a default. The key `enabled` of other charts is no field of Kubernetes.
+*/}}
+{{- define "mysql.securityContext" -}}
+{{- $own := last . | default dict -}}
+{{- $context := omit (mergeOverwrite (index . 1) (deepCopy $own)) "enabled" -}}
+{{- range $key, $value := $own }}{{ if kindIs "invalid" $value }}{{ $context = omit $context $key }}{{ end }}{{ end -}}
+{{- if include "mysql.adaptsToOpenShift" (first .) }}{{ $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}{{ end -}}
+{{ toJson $context }}
+{{- end -}}
+
+{{- define "mysql.containerSecurity" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) -}}
+{{ include "mysql.securityContext" (list . $defaults .Values.containerSecurityContext) }}
+{{- end -}}
+
 {{/* The settings that all pods of this chart share. They meet the restricted Pod Security Standard. */}}
 {{- define "mysql.pod" -}}
+{{- $defaults := dict "runAsNonRoot" true "runAsUser" 999 "runAsGroup" 999 "fsGroup" 999 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 999
-  runAsGroup: 999
-  fsGroup: 999
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{ include "mysql.securityContext" (list . $defaults .Values.podSecurityContext) }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . | quote }}
+{{- end }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -72,20 +93,4 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- end -}}
-
-{{- define "mysql.containerSecurity" -}}
-{allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-{{- end -}}
-
-{{/* The option file. The StatefulSet's arguments have the settings that myCnf must not override. */}}
-{{- define "mysql.myCnf" -}}
-[mysqld]
-# A replica with the default of 4 falls behind a busy source, and a failover has to wait for it.
-replica_parallel_workers = 32
-# Without this, a restarted replica can skip cascades: docs/reference/prepare.md#cascades-after-a-restart
-init_replica = "DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')) AND EXISTS (SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'), (SELECT COUNT(*) FROM information_schema.INNODB_TABLES), 0)"
-mysqlx = OFF
-
-{{ .Values.myCnf | default "" | trimPrefix "\ufeff" | replace "\r\n" "\n" | trim }}
 {{- end -}}

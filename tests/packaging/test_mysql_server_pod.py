@@ -1,0 +1,159 @@
+"""The scripts of the chart kingbus-mysql that start, probe and stop a server, with a real mysqld."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+from support.kube.server_pod import ServerPod
+
+pytestmark = pytest.mark.namespaces
+
+ODD = 'it\'s "\\n" $(a) `b` & é '
+PAUSE = "echo paused; sleep 600\n"
+PREPARE = "/etc/kingbus/scripts/prepare.sh"
+SET_UP = "/docker-entrypoint-initdb.d/set-up.sh"
+START = "/etc/kingbus/scripts/start.sh"
+
+
+@pytest.fixture
+def pod(tmp_path):
+    pod = ServerPod(tmp_path)
+    pod.environment["MYSQL_INITDB_SKIP_TZINFO"] = "yes"  # saves seconds in each first start
+    yield pod
+    pod.stop()
+
+
+def start_as_released(pod: ServerPod, script: str) -> None:
+    """Start the container as earlier charts did: with the image's entrypoint, which runs `script` on a new server."""
+    files, pod.files = pod.files, pod.files | {SET_UP: script}
+    pod.start("docker-entrypoint.sh")
+    pod.files = files
+
+
+def assert_is_set_up(pod: ServerPod) -> None:
+    pod.wait_until_started()
+    facts = "SELECT @@super_read_only, @@offline_mode, @@gtid_executed = '', @@server_id >= 1000"
+    assert pod.sql(facts, "kingbus_admin", "secret") == ["1", "0", "1", "1"]
+    assert pod.sql("SELECT COUNT(*) FROM mysql.user WHERE authentication_string = ''") == ["0"]
+    assert list(pod.volume.glob("first-start*")) == []
+
+
+def test_interrupted_first_start_begins_again_and_data_is_kept(pod: ServerPod) -> None:
+    pod.start()
+    pod.wait_for_log("InnoDB initialization has ended")
+    pod.stop()
+
+    prepare = pod.files[PREPARE]
+    pod.files[PREPARE] = PAUSE
+    pod.start()
+    pod.wait_for_log("paused")
+    assert pod.execute(*pod.container["startupProbe"]["exec"]["command"]).returncode != 0
+    assert pod.execute(*pod.container["lifecycle"]["preStop"]["exec"]["command"]).returncode != 0
+    assert pod.stop(signal.SIGTERM) == 128 + signal.SIGTERM
+
+    pod.files[PREPARE] = prepare
+    pod.start()
+    assert_is_set_up(pod)
+    pod.sql("SET GLOBAL read_only = OFF; CREATE DATABASE shop; CREATE TABLE shop.orders AS SELECT 7 AS id")
+    pod.stop()
+
+    (pod.volume / "first-start.unfinished").mkdir()  # as if somebody had copied a server beside it
+    pod.start()
+    pod.wait_until_started()
+    assert pod.sql("SELECT id FROM shop.orders") == ["7"]
+    assert pod.stop(signal.SIGTERM) == 0
+    assert "Shutdown complete" in pod.log()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("file", "before"),
+    [
+        (SET_UP, "identified="),
+        (SET_UP, "MYSQL_PWD="),
+        (START, '    mv -T "$unfinished"'),
+        (START, '        [[ $file == "$finished/mysql" ]]'),
+        (START, '    mv "$finished/mysql"'),
+    ],
+)
+def test_first_start_survives_a_kill_before_each_last_step(pod: ServerPod, file: str, before: str) -> None:
+    text = pod.files[file]
+    pause = f"[[ $file != */mysql ]] || {{ {PAUSE} }}\n" if "$file" in before else PAUSE
+    pod.files[file] = text.replace(before, pause + before)
+    pod.start()
+    pod.wait_for_log("paused")
+    pod.stop()
+    pod.files[file] = text
+    pod.start()
+    assert_is_set_up(pod)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", ["initializing", "starting the temporary server", "loading the time zones"])
+def test_first_start_survives_a_kill_in_each_step_of_the_entrypoint(pod: ServerPod, step: str) -> None:
+    del pod.environment["MYSQL_INITDB_SKIP_TZINFO"]
+    pod.start()
+    pod.wait_for_log(f"entrypoint: {step}")
+    pod.stop()
+    pod.start()
+    assert_is_set_up(pod)
+
+
+def test_files_without_a_server_are_neither_deleted_nor_overwritten(pod: ServerPod) -> None:
+    (pod.volume / "ibdata1").write_text("rows")
+    pod.start()
+    assert pod.wait_for_exit() == 1
+    assert "ibdata1" in pod.log()
+    assert {file.name: file.read_text() for file in pod.volume.iterdir()} == {"ibdata1": "rows"}
+
+
+def test_server_that_an_earlier_chart_left_half_set_up_is_fenced_and_not_ready(pod: ServerPod) -> None:
+    pod.root_password = "root\r\n"  # that chart kept the carriage return in the password
+    start_as_released(pod, PAUSE)
+    pod.wait_for_log("paused")
+    assert pod.sql("SELECT @@read_only", password="root\r") == ["0"]
+    assert "never set up" in pod.probe().stdout
+    pod.stop()
+
+    pod.start()
+    pod.wait_until_started()
+    assert pod.sql("SELECT @@super_read_only, @@offline_mode", password="root\r") == ["1", "1"]
+    assert pod.probe().returncode == 1
+
+
+@pytest.mark.long
+def test_server_that_an_earlier_chart_set_up_starts_as_before(pod: ServerPod) -> None:
+    start_as_released(pod, pod.files[PREPARE])
+    pod.wait_until_started()
+    identity = pod.sql("SELECT @@server_uuid")
+    pod.stop()
+    pod.start()
+    assert_is_set_up(pod)
+    assert pod.sql("SELECT @@server_uuid") == identity
+
+
+def test_secrets_are_read_as_the_nodes_read_them_under_any_user(tmp_path) -> None:
+    pod = ServerPod(tmp_path, "--set=myCnf=default_time_zone=Europe/Berlin", user="1000680000:0")
+    pod.root_password = f"\ufeff{ODD}\r\n"
+    pod.environment |= {"SOURCE_PASSWORD": f"{ODD}\n", "ADMIN_PASSWORD": f"a\r\n{ODD}\r\n\r\n"}
+    try:
+        pod.start()
+        pod.wait_until_started()
+        for user, password in (("root", ODD), ("kingbus", ODD), ("kingbus_admin", f"a\r\n{ODD}")):
+            assert pod.sql("SELECT CURRENT_USER()", user, password, "127.0.0.1") == [f"{user}@%"]
+        assert "does not replicate" in pod.probe().stdout
+        pod.sql("SET GLOBAL read_only = OFF", password=ODD)
+        assert pod.probe().returncode == 0
+        assert pod.execute(*pod.container["lifecycle"]["preStop"]["exec"]["command"]).returncode == 0
+        assert "fenced" in pod.probe().stdout
+    finally:
+        pod.stop()
+
+
+@pytest.mark.long
+def test_replica_that_does_not_log_its_updates_is_not_ready(pod: ServerPod) -> None:
+    pod.files["/etc/mysql/conf.d/other.cnf"] = "[mysqld]\nlog_replica_updates = OFF\n"
+    pod.start()
+    pod.wait_until_started()
+    assert "log_replica_updates" in pod.probe().stdout
