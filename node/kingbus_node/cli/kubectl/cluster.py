@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, NoReturn
 
 from kingbus_node.cli.kubectl.missing_status import why_no_status
+from kingbus_node.jobs.cluster_files.helm_release import is_database_chart
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
@@ -29,8 +30,7 @@ class Cluster(NamedTuple):
     @property
     def is_database_chart(self) -> bool:
         """Whether the chart kingbus-mysql has created it."""
-        labels = self.resource["metadata"].get("labels") or {}
-        return bool(labels.get("app.kubernetes.io/name") == "kingbus-mysql")
+        return is_database_chart(self.resource)
 
 
 def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:

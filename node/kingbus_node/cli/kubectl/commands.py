@@ -48,12 +48,13 @@ def _run_locally(command: str) -> Message:
     return Message("this command does not apply to a BinlogCluster; run ", Suggestion((command,)), " locally")
 
 
-_EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
+_EDIT: Final = "`kubectl edit blc`, or the values of its Helm release if it has one"
+_EDIT_SPEC: Final = f"the operator would revert this change. Change the BinlogCluster instead: {_EDIT}"
 UNSUPPORTED: Final[Mapping[str, Text]] = {
     **{command: _run_locally(command) for command in LOCAL_COMMANDS},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
-    "backup scheduled": "this is for hosts. Set spec.archive.backups instead: `kubectl edit blc`",
-    "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",
+    "backup scheduled": f"this is for hosts. Set spec.archive.backups instead: {_EDIT}",
+    "config apply": f"the operator writes the nodes' files. Change the BinlogCluster instead: {_EDIT}",
     "members add": _EDIT_SPEC,
     "members remove": _EDIT_SPEC,
     "source set": _EDIT_SPEC,

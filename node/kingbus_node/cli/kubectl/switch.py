@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.cli.kubectl.cluster import Cluster, fail, print_error
 from kingbus_node.cli.kubectl.local import run_on_pod
+from kingbus_node.jobs.cluster_files.helm_release import HelmRelease
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import MYSQL_PORT
 from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
@@ -20,7 +21,7 @@ def switch_source(kubectl: Kubectl, cluster: Cluster, words: Sequence[str]) -> i
     """Switch the source, update ``spec.source.endpoints`` (which the operator enforces), and return the exit code.
 
     The spec is patched first, which checks the user's permission. The BinlogCluster is paused during the switch, and
-    its spec is reverted if the switch is refused.
+    its spec is reverted if the switch is refused. The spec of a Helm release is never patched.
     """
     arguments = words[2:]
     endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
@@ -44,6 +45,13 @@ def switch_source(kubectl: Kubectl, cluster: Cluster, words: Sequence[str]) -> i
     named = [{"host": host.strip("[]"), "port": int(port)} for host, _, port in endpoints]
     if _are_managed(cluster, named):
         return run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
+    if (release := HelmRelease.of(cluster.resource)) is not None:
+        source_spec = cluster.resource["spec"]["source"]
+        if named == [{"host": one["host"], "port": one["port"]} for one in source_spec["endpoints"]]:
+            return run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
+        raised = {} if cluster.revision is None else {"source.failover.revision": cluster.revision + 1}
+        instruction = release.set_fields({"source.endpoints": named, **raised})
+        fail(f"{release}, so nothing was changed. First {instruction}. Then run this command again")
     if code := change({"paused": True, "source": source(named, 1)}):
         return code
     after: dict[str, object] = {"paused": cluster.paused, "source": source(cluster.endpoints, 2)}

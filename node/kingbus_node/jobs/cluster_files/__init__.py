@@ -15,6 +15,7 @@ result: over SSH on hosts, or by updating the Secrets and the spec.
 `apply`            delivers the files to the hosts
 `kubernetes`       converts between the files, and a BinlogCluster with its Secrets
 `spec_rollout`     applies a job's changes on Kubernetes
+`helm_release`     names the values to set instead, if Helm owns the BinlogCluster
 `spec_read_token`  the read-only token of a BinlogCluster
 
 Tests: ``tests/unit/prepare/``, ``tests/compatibility/test_released_directory.py``.

@@ -2,7 +2,7 @@
 
 The command gets files that say the same as the spec and its Secrets. Passwords go back to their Secrets, and all else
 in one patch of the spec, the public keys too: their Secret may be another tool's. Each change raises a revision, by
-which the API server refuses an outdated manifest.
+which the API server refuses an outdated manifest. The spec of a Helm release is left to its values.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from kingbus_node.jobs.cluster_files.files import (
     locked,
     write_private,
 )
+from kingbus_node.jobs.cluster_files.helm_release import HelmRelease, changed_fields
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
@@ -126,9 +127,12 @@ class SpecRollout:
         source = kubernetes.changed_source(files.cluster, files, self._secrets.values)
         parts = {"source": source, "access": files.changed_access()}
         changed = {name: part for name, part in parts.items() if part != spec.get(name, {})}
+        if (release := HelmRelease.of(files.cluster)) is not None:
+            self._require_in_release(release, changed)
+            changed = {}
         for name in changed:
             observer.step(f"Change spec.{name} of the BinlogCluster {self._name}")
-        if bool(parts["access"].get("users")) != bool(spec.get("access", {}).get("users")):
+        if "access" in changed and bool(parts["access"].get("users")) != bool(spec.get("access", {}).get("users")):
             observer.note(
                 "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
             )
@@ -147,6 +151,20 @@ class SpecRollout:
         self._update_manifests(changed)
         self._await_pods()
         self._reconnect()
+
+    def _require_in_release(self, release: HelmRelease, changed: Document) -> None:
+        """Stop until an upgrade has given the spec these parts. The job then continues as it does after a kill."""
+        if not (fields := changed_fields(self.files.cluster["spec"], changed)):
+            return
+        instruction = release.set_fields(fields)
+        if self._observer.dry_run:
+            self._observer.note_once(f"{release}. This command will stop here, until you {instruction}.")
+            return
+        self.files.write()  # the spec must not get a user whose password is missing
+        raise OperationError(
+            f"{release}, so only an upgrade may change its spec",
+            advice=f"To continue, {instruction}. Then run this command again",
+        )
 
     def _check_crd_keeps_service(self, source: Document) -> None:
         """Refuse to turn failover off with a CRD that lacks ``keepService``, and would drop it without an error."""
