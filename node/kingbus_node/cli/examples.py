@@ -69,6 +69,7 @@ kingbus source prepare db1:3306 --candidate db2:3306
 kingbus source primary
 kingbus source promote db2:3306 --dry-run
 kingbus source rejoin db1:3306 --rewind
+kingbus source restore-accounts --fallback-defaults-file old-db.cnf
 kingbus source set --no-semi-sync
 kingbus source show
 kingbus source start

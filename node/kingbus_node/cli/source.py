@@ -18,6 +18,7 @@ from kingbus_node.cli.install_plugin import install_plugin
 from kingbus_node.cli.options import all_of
 from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text, utc
 from kingbus_node.cli.prepare import prepare_source
+from kingbus_node.cli.restore_accounts import restore_accounts
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
 from kingbus_node.cli.status import (
@@ -286,6 +287,7 @@ source.add_command(drain_server)
 source.add_command(rejoin_source)
 source.add_command(errant)
 source.add_command(install_plugin)
+source.add_command(restore_accounts)
 _readmit = copy.copy(rejoin_source)  # the former name of the command
 _readmit.hidden = True
 source.add_command(_readmit, "readmit")

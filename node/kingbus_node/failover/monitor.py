@@ -15,11 +15,12 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.comparison.compare import compare
-from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.variables import read_status_like
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.change_check import ChangeCheck
+from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST, VisibleAccounts, describe_lost_accounts
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.worker_deadlocks import ApplierKeeper
@@ -34,12 +35,14 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.threads import in_thread
 
 logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
 _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
+_GRANT_TABLES_INTERVAL: Final = 2.5
 _WHOLE_POLL_INTERVAL: Final = 10.0
 """Seconds between the whole polls of a replica that is polled briefly, and shows no change."""
 _MIN_INTERVAL: Final = 0.1
@@ -62,6 +65,7 @@ class LastPoll:
     at: float = 0.0  # when the poll began, as `time.monotonic`
     refused: bool = False  # `error` is a refusal, such as of the login, so the server is running
     run_by_others: bool = False  # `error` says that Kingbus must not manage the server
+    unknown_login: bool = False  # `error` says that the server lacks the admin account, or has another password
     age: float = 0.0  # seconds from `at` until it was observed
     outdated: bool = False  # Kingbus has changed the server since `at`
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
@@ -184,8 +188,10 @@ class _Poller:
         self._ip: str | None = None
         self._server: ManagedServer | None = None  # the connection, while there is one
         self._applier: ApplierKeeper | None = None  # for that connection
-        self._account_problem: str | None = None  # of the replication account, as of its last check
+        self._account_problem: Text | None = None  # of the replication account, as of its last check
         self._account_check_at = 0.0  # when it is next checked
+        self._lost_accounts: tuple[str, ...] = ()  # as of the last time that the grant tables could be read
+        self._grant_tables_at = 0.0  # when they are next read
         self._binlog_filters: tuple[str, ...] | None = None  # None until they have been read for this connection
         self._filters_at = 0.0  # when to ask again for filters that could not be read
         self._whole: _WholePoll | None = None
@@ -263,7 +269,7 @@ class _Poller:
                 self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
             )
             self._applier = ApplierKeeper(self._endpoint, self._server)
-            self._account_check_at = 0.0
+            self._account_check_at = self._grant_tables_at = 0.0
             self._binlog_filters = None
             self._whole = None
         return self._server
@@ -274,14 +280,26 @@ class _Poller:
             self._server = None
 
     def _with_other_blockers(self, server: ManagedServer, status: PolledServer) -> PolledServer:
-        """Add the obstacles to a promotion that are not read in every poll: binlog filters and the account."""
+        """Add the obstacles to a promotion that are not read in every poll: binlog filters and the accounts."""
         if self._binlog_filters is None:
             self._binlog_filters = self._filters(server, status)
         if filters := self._binlog_filters:
             status = replace(status, binlog_filters=filters, blockers=(*status.blockers, *filters))
         if self._account_problem:
             status = replace(status, blockers=(*status.blockers, self._account_problem))
+        self._check_grant_tables(server, status)
+        if lost := self._lost_accounts:
+            status = replace(status, lost_accounts=lost, blockers=(describe_lost_accounts(lost), *status.blockers))
         return status
+
+    def _check_grant_tables(self, server: ManagedServer, status: PolledServer) -> None:
+        """Update `_lost_accounts` if that is due."""
+        if status.visible_accounts is VisibleAccounts.NONE or status.unfinished:  # a fill replaces the accounts
+            self._lost_accounts = ()
+        elif (now := runtime.monotonic()) >= self._grant_tables_at:
+            self._grant_tables_at = now + _GRANT_TABLES_INTERVAL
+            with contextlib.suppress(QueryError, Refused):  # a load or a waiting commit may have locked them
+                self._lost_accounts = tuple(server.lost_accounts(self._settings, status.visible_accounts))
 
     def _compare_with_log(
         self, status: PolledServer, started: float, before: LogState, log_gtids: ExecutedSet | None
@@ -371,18 +389,22 @@ class _Poller:
             error=error,
             failures=poll.failures + 1,
             refused=isinstance(cause, Refused),
+            unknown_login=isinstance(cause, Refused) and cause.code in UNKNOWN_LOGIN,
             run_by_others=isinstance(cause, RunByOthers),
         )
 
 
-def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> tuple[str | None, float]:
+def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> tuple[Text | None, float]:
     """Return the replication account's problem on a server, if any, and the seconds until it is checked again."""
     try:
         return server.check_replication_user(endpoint, settings), _PRIVILEGE_CHECK_INTERVAL
     except Disconnected as error:  # says nothing about the account, so the next poll tries again
         return f"did not complete the last login of the replication account: {error}", 0.0
     except ServerError as error:  # although the admin account can log in
-        return f"refuses the replication account: {error}", _PRIVILEGE_CHECK_INTERVAL
+        problem: Text = f"refuses the replication account: {error}"
+        if isinstance(error, Refused) and error.code in UNKNOWN_LOGIN:
+            problem = Message(problem, ". ", IF_ACCOUNTS_ARE_LOST)
+        return problem, _PRIVILEGE_CHECK_INTERVAL
 
 
 class ServerMonitor:

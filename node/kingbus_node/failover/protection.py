@@ -18,14 +18,17 @@ from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST
 from kingbus_node.dbserver.managed.requirements import describe_lossy_flush
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import replace_command
+from kingbus_node.dbserver.parallel_safety import FORMAT
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.parallel_hazards import describe_serial_catch_up
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.source_variables import latest_variable
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -282,7 +285,7 @@ def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: U
         remedy = Message("To continue after its last transaction, run ", suggest("source rejoin", endpoint))
     elif not status.dialect.is_mariadb and find_doubt(state.metadata, status.identity.key) is Doubt.PARALLEL_APPLY:
         remedy = Message(describe_serial_catch_up(status), ". If it stops again, run ", rebuild)
-    elif upstream.may_lack_temporary_table:
+    elif upstream.may_lack_temporary_table and latest_variable(state.metadata, FORMAT) != "ROW":  # ROW logs none
         remedy = Message(f"It lacks a table of the source. {END_TEMPORARY_TABLES}. Then run ", rebuild)
     elif upstream.has_data_error:
         remedy = Message("It differs from the source: run ", rebuild)
@@ -312,7 +315,8 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
         return
     if status is None:
         why = poll.error or _why_silent(poll, "it responds too slowly")
-        yield f"cannot poll {source} with the admin account: {why}"
+        problem = f"cannot poll {source} with the admin account: {why}"
+        yield Message(problem, ". ", IF_ACCOUNTS_ARE_LOST) if poll.unknown_login else problem
         return
     if status.is_drained:
         yield Message(f"{source} ", describe_drained(source))

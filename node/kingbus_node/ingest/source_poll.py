@@ -174,7 +174,8 @@ class SourcePoll:
                     advice = login_advice(error, current.endpoint, has_logged_in=True)
                     self._findings = _Findings(current.connections, failure=Message(error, advice))
                 failing = True
-                if isinstance(error, Refused) and error.code in UNKNOWN_LOGIN:
+                is_denied = isinstance(error, Refused) and error.code in UNKNOWN_LOGIN
+                if is_denied and self._settings.failover.mode == "off":  # failover keeps trying the account anyway
                     pause = _AFTER_DENIED_LOGIN
 
     def _poll(

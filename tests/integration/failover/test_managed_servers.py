@@ -120,6 +120,11 @@ def test_poll_does_not_crash_mysql_while_a_dump_replaces_its_system_tables(pool,
         server.sql("SET GLOBAL read_only = ON, GLOBAL gtid_purged = '3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5'")
         assert admin.poll(is_routine=True).has_list is None
         assert admin.upstream() is None
+        # A dump of all databases is loaded on the source, and reaches the replicas.
+        server.sql("SET GLOBAL read_only = OFF")
+        assert admin.poll(is_routine=True).has_list is None
+        admin.execute(None, admin.dialect.change_source({"HOST": "127.0.0.1", "PORT": server.port, "USER": "nobody"}))
+        assert admin.poll(is_routine=True).upstream == admin.upstream()
 
 
 @pytest.mark.parametrize(

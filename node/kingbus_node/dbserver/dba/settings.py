@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -153,6 +154,19 @@ def run_while_read_only(session: DbaSession, *statements: str) -> None:
     except (QueryError, Refused):
         session.run(restore)
         raise
+
+
+@contextlib.contextmanager
+def without_super_read_only(session: DbaSession) -> Iterator[None]:
+    """Lift super_read_only for a block that needs more than the one batch of `run_while_read_only`."""
+    if session.variables().get("super_read_only") != "ON":
+        yield
+        return
+    session.run("SET GLOBAL super_read_only = 'OFF'")
+    try:
+        yield
+    finally:
+        session.run("SET GLOBAL super_read_only = 'ON'")
 
 
 def set_statements(current: Variables, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:

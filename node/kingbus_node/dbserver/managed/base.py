@@ -11,7 +11,7 @@ from typing import ClassVar, Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.cascades import LOAD_CASCADES, CascadeReader
-from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
 from kingbus_node.dbserver.dialect import old_variable
 from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, QueryError, Refused, StillStopping
 from kingbus_node.dbserver.events import REPLICATED, list_events, set_enabled
@@ -27,6 +27,12 @@ from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
+from kingbus_node.dbserver.managed.lost_accounts import (
+    RESTORE_ACCOUNTS,
+    VisibleAccounts,
+    read_lost_accounts,
+    read_lost_admin,
+)
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.privileged_clients import watch_for_applications
 from kingbus_node.dbserver.managed.quick_skips import SkipReader
@@ -41,6 +47,7 @@ from kingbus_node.dbserver.managed.variable_origins import OriginReader
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.waiting import wait_until
 from kingbus_node.util.wakeup import Wakeup
 
@@ -195,18 +202,26 @@ class ManagedServer(ABC):
         filters = ", ".join(f"{name} = {value}" for name, value in status.filters.items())
         return (f"{FILTERED} ({filters}): remove the filter and restart it",)
 
-    def check_replication_user(self, endpoint: Address, settings: SourceSettings) -> str | None:
-        """Return a message if the replication account could not log in while this server is fenced."""
+    def check_replication_user(self, endpoint: Address, settings: SourceSettings) -> Text | None:
+        """Return a message if the replication account could not read the binlog while this server is fenced."""
         if admin_settings(settings) is settings:
             return None
         with contextlib.closing(
             ServerConnection.open(endpoint, settings, Wakeup(), None, RESPONSE_TIMEOUT)
         ) as connection:
             grants = read_grants(connection)
+        if not grants.has("REPLICATION SLAVE"):
+            return Message("has lost REPLICATION SLAVE for the replication account: run ", RESTORE_ACCOUNTS)
         if passes_fence(self.dialect, grants):
             return None
         grant = grants.statement([self.dialect.fence_privilege])
         return f"would refuse the replication account while fenced, as after a crash: {grant}"
+
+    def lost_accounts(self, settings: SourceSettings, visible: VisibleAccounts) -> list[str]:
+        """Return the nodes' users that the grant tables have lost, as far as they are `visible`."""
+        if visible is VisibleAccounts.ALL:
+            return read_lost_accounts(self._server, node_passwords(settings))
+        return read_lost_admin(self._server, read_user(admin_settings(settings)))
 
     def _first_channel(self) -> ChannelStatus:
         channels = read_channels(self._server)
@@ -442,6 +457,11 @@ class ManagedServer(ABC):
 
 def _set_globals(values: Mapping[str, str]) -> str:
     return "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items())
+
+
+def node_passwords(settings: SourceSettings) -> dict[str, bytes]:
+    """Return the passwords of the replication account and the admin account, by user. Raises Refused."""
+    return {read_user(one): read_password(one.password_file) for one in (settings, admin_settings(settings))}
 
 
 def admin_settings(settings: SourceSettings) -> SourceSettings:

@@ -29,6 +29,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_running_stop,
 )
 from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list, read_database_names
+from kingbus_node.dbserver.managed.lost_accounts import VisibleAccounts
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.quick_skips import SKIP_STATUS, SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
@@ -91,13 +92,14 @@ def poll_server(
     origins = origin_reader.read(server, boot, variables) if dialect.has_set_persist else None
     persisted = read_persisted(server)
     mode_changed, starts_fenced = _startup_state(server, variables, persisted, access, origins)
-    blockers = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
+    grants = read_grants(server)
+    blockers = tuple(promotion_blockers(dialect, variables, semi_sync, grants))
     disabled_events = _disabled_events(server)
     databases = read_database_list(server, status)
-    # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
-    # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
+    # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A dump can
+    # reach the source and its replicas at any time. A server that Kingbus fills gets its GTIDs only afterwards.
     channels = read_channels(server)
-    may_be_loading = not channels and ((is_routine and access.is_read_only) or not read_gtids(server).executed)
+    may_be_loading = not _needs_list(channels) if is_routine else not (channels or read_gtids(server).executed)
     server = prefetch(connection, *_last_readers(channels, may_be_loading=may_be_loading))
     has_list = None if may_be_loading else _has_list(server)
     upstream = _upstream(server, channels, has_list) if channels else None
@@ -110,6 +112,7 @@ def poll_server(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
         hostname=variables.get("hostname", ""),
+        visible_accounts=VisibleAccounts.of(dialect, grants),
         access=access,
         semi_sync=semi_sync,
         gtids=gtids,
@@ -177,8 +180,12 @@ def read_upstream(server: Queries) -> Upstream | None:
     """Return the state of replication, or None if the server is no replica. This is cheaper than a poll."""
     if not (channels := read_channels(server)):
         return None
-    server = prefetch(server, _has_list, partial(_upstream, channels=channels, has_list=None))
-    return _upstream(server, channels, _has_list(server))
+    return _upstream(server, channels, _has_list(server) if _needs_list(channels) else None)
+
+
+def _needs_list(channels: Sequence[ChannelStatus]) -> bool:
+    """Return whether the list of sources decides how a replica is judged: only its receiver has stopped."""
+    return bool(channels) and channels[0].applying and not channels[0].receiving
 
 
 def _upstream(server: Queries, channels: Sequence[ChannelStatus], has_list: bool | None) -> Upstream:

@@ -15,6 +15,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.managed.database_list import DatabaseList
+from kingbus_node.dbserver.managed.lost_accounts import VisibleAccounts
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
@@ -47,7 +48,7 @@ class PolledServer:
     semi_sync: SemiSync
     gtids: ServerGtids  # read after `semi_sync`, so they include every commit that it counts
     upstream: Upstream | None  # None if it is no replica
-    has_list: bool | None  # MySQL has a list of sources to fail over to; None if it could not be read
+    has_list: bool | None  # MySQL has a list of sources to fail over to; None if it was not read
     mode_changed: bool  # the access mode has changed since the server started
     starts_fenced: bool | None  # fenced after a restart; None if a change of mode has hidden the startup setting
     unproven_boot: int | None
@@ -81,6 +82,8 @@ class PolledServer:
     has_few_workers: bool = False  # see `parallel_apply.has_few_workers`
     may_skip_cascades: bool = False  # see `cascades`
     hostname: str = ""
+    visible_accounts: VisibleAccounts = VisibleAccounts.NONE
+    lost_accounts: tuple[str, ...] = ()  # see `read_lost_accounts`. Only the routine polls have it
     parallel: ParallelState = field(default_factory=ParallelState)
 
     @property
