@@ -172,7 +172,7 @@ def test_harmless_and_redundant_settings_are_accepted() -> None:
     ("resources", "size"),
     [
         ({}, "1024M"),
-        ({"requests": {"memory": "512Mi"}}, "128M"),
+        ({"requests": {"memory": "512Mi"}}, "64M"),
         ({"requests": {"memory": "1.5Gi"}, "limits": {"memory": "8Gi"}}, "640M"),
         ({"requests": None, "limits": {"memory": "16Gi"}}, "11520M"),
         ({"requests": {"memory": 4294967296}}, "2560M"),

@@ -7,6 +7,8 @@ import signal
 import pytest
 from support.kube.server_pod import ServerPod
 
+from kingbus_node.demo.waiting import wait_until
+
 pytestmark = pytest.mark.namespaces
 
 ODD = 'it\'s "\\n" $(a) `b` & é '
@@ -157,3 +159,33 @@ def test_replica_that_does_not_log_its_updates_is_not_ready(pod: ServerPod) -> N
     pod.start()
     pod.wait_until_started()
     assert "log_replica_updates" in pod.probe().stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_clone_is_not_taken_for_a_first_start(pod: ServerPod, is_killed: bool) -> None:
+    pod.start()
+    pod.wait_until_started()
+    identity = pod.sql("SELECT @@server_id")
+    donor = "mysqld --defaults-file=/etc/my.cnf --datadir=/tmp/donor --socket=/tmp/donor.sock --pid-file=/tmp/donor.pid"
+    script = f"""{donor} --initialize-insecure
+        {donor} --port=3307 --plugin-load=mysql_clone.so --daemonize --log-error=/tmp/donor.log
+        mysql -uroot -S/tmp/donor.sock -e "CREATE USER donor; GRANT ALL ON *.* TO donor; SET PASSWORD = 'root'" """
+    done = pod.execute("sh", "-ec", script)
+    assert done.returncode == 0, done.stderr
+    pod.sql(
+        "SET GLOBAL super_read_only = OFF, GLOBAL clone_valid_donor_list = '127.0.0.1:3307', "
+        f"GLOBAL clone_max_data_bandwidth = {int(is_killed)}"
+    )
+    clone = "CLONE INSTANCE FROM donor@'127.0.0.1':3307 IDENTIFIED BY ''"
+    pod.execute("sh", "-c", 'mysql -uroot -e "$0" >/dev/null 2>&1 &', clone, MYSQL_PWD="root")
+    if is_killed:
+        wait_until(lambda: list(pod.volume.glob("*.#clone")), 60, "the first cloned file", found=pod.log)
+        pod.stop()
+    pod.wait_for_exit()
+
+    pod.start()
+    pod.wait_until_started()
+    assert pod.sql("SELECT @@server_id") == identity
+    facts = pod.sql("SELECT @@offline_mode, COUNT(*) FROM mysql.user WHERE user = 'donor'")
+    assert facts == ["0", "0" if is_killed else "1"]

@@ -101,7 +101,10 @@ class ServerPod:
 
     def execute(self, *command: str, **variables: str) -> subprocess.CompletedProcess[str]:
         enter = "nsenter", f"--target={self._first_process()}", "--mount", "--net", "--pid", "--root", "--wd"
-        return run(*enter, *command, env=self.environment | variables, check=False)
+        user, group = self._user.split(":")
+        return run(
+            *enter, f"--setuid={user}", f"--setgid={group}", *command, env=self.environment | variables, check=False
+        )
 
     def sql(self, statements: str, user: str = "root", password: str = "root", host: str = "localhost") -> list[str]:
         """Return the words that the statements print."""

@@ -22,8 +22,14 @@ mysqlx = OFF
 {{- /* MySQL rounds up to 128 MiB for each instance, and by default their number grows with the host's processors. */ -}}
 {{- $instances := div $size 2048 | min 16 | max 1 -}}
 {{- $step := mul $instances 128 -}}
-innodb_buffer_pool_size = {{ mul (div $size $step) $step | max 128 }}M
+innodb_buffer_pool_size = {{ mul (div $size $step) $step | max 64 }}M
 innodb_buffer_pool_instances = {{ $instances }}
+{{- if lt $size 256 }}
+# With its defaults, an idle server takes nearly 500 MiB.
+innodb_log_buffer_size = 16M
+performance_schema_digests_size = 1000
+performance_schema_events_statements_history_long_size = 100
+{{- end }}
 {{- end -}}
 
 {{/* A Kubernetes quantity in whole MiB. */}}
