@@ -207,6 +207,7 @@ class NodeBackend:
             supports_filters=True,
             supports_keep_table_ids=True,
             supports_placement=True,
+            supports_purge=True,
             failover=config.source.failover.mode,
             servers=() if outlook is None else outlook.servers,
             next_failover=None if outlook is None else outlook.next_failover,

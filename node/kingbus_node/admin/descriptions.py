@@ -340,6 +340,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "reason": "What is running, or why nothing is; may be empty.",
         "advice": "What an administrator can do; may be empty.",
         "failures": "The number of attempts that have failed.",
+        "was_unlisted": "Whether the server was removed from the list of servers before it had rejoined.",
     },
     "SavedErrant": {
         "id": "The first 12 hexadecimal digits of the file's SHA-256.",
@@ -360,7 +361,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
         "promoted.",
         "server": "The server's address.",
-        "role": "A former source is a candidate too. For a read replica, see `reads_only`.",
+        "role": "A former source is a `candidate` again once it has rejoined. For a read replica, see `reads_only`.",
+        "was_source": "Whether a server at this address has been the source, and another one is now.",
+        "purge_obstacle": "Why its binlogs grow in spite of `source.failover.purge_binlogs`; otherwise empty.",
         "state": "`detached`: neither the source nor a replica. `refused`: it runs, but cannot be polled. `unknown`: "
         "the leader has not polled it yet.",
         "error": "Why it cannot be polled; empty if it can.",
@@ -513,6 +516,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "supports_filters": "This node accepts `tables` and `uncompress_events` in its users file.",
         "supports_placement": "This node accepts `placement`, and `priorities`, `manual_only` and `host_down_after` in "
         "`source.failover`.",
+        "supports_purge": "This node accepts `source.failover.purge_binlogs`.",
         "supports_keep_table_ids": "This node accepts `keep_table_ids` in its users file.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
         "servers": "The managed servers; empty if `source.failover` is not configured.",

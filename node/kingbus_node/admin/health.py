@@ -166,6 +166,7 @@ def _leader_problems(status: Status) -> Iterator[StatusProblem]:
     yield from _member_problems(status.members)
     others = [server for server in status.servers if server not in causes]
     yield from _server_problems(others, is_protected=is_protected)
+    yield from _purge_problems(status.servers)
     yield from _binlog_problems(status)
 
 
@@ -511,6 +512,13 @@ def _foreign_archive_problems(status: Status) -> Iterator[StatusProblem]:
         code = ProblemCode.ARCHIVE_FOREIGN
         summary = "this new cluster found another cluster's archive"
     yield StatusProblem(code, summary, f"{', '.join(archive.foreign)} in {archive.url}", archive.choices)
+
+
+def _purge_problems(servers: Iterable[ServerHealth]) -> Iterator[StatusProblem]:
+    for server in servers:
+        if server.purge_obstacle:
+            summary = f"cannot purge the binlogs of {server.server}, which may fill its disk"
+            yield StatusProblem(ProblemCode.SERVER_BINLOGS_NOT_PURGED, summary, server.purge_obstacle)
 
 
 def _binlog_problems(status: Status) -> Iterator[StatusProblem]:

@@ -133,6 +133,7 @@ class Status:
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
     supports_placement: bool = False
+    supports_purge: bool = False
     query_connections: QueryConnections | None = None
     failover: str = "off"
     servers: Sequence[ServerHealth] = ()

@@ -71,6 +71,8 @@ class ServerHealth:
     tuning_obstacle: Text = ""
     awaited_lock: str = ""
     manual_only: bool = False
+    was_source: bool = False
+    purge_obstacle: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +203,7 @@ class AutomaticRejoin:
     reason: Text = ""
     advice: Text = ""
     failures: int = 0
+    was_unlisted: bool = False
 
 
 @dataclass(frozen=True, slots=True)

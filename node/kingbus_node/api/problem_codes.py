@@ -75,6 +75,8 @@ class ProblemCode(StrEnum):
     """The source keeps restarting."""
     SOURCE_RETENTION_SHORT = auto()
     """The source purges its binlogs so soon that a short outage would leave a gap."""
+    SERVER_BINLOGS_NOT_PURGED = auto()
+    """The binlogs of the source or of another managed server grow, because their purge is held back or refused."""
     CLOCK_SKEW = auto()
     """The clocks of the leader and of the source are more than a minute apart."""
 

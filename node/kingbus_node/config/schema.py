@@ -195,6 +195,7 @@ class Failover(_Section):
     that only ``after`` and ``stalled_after`` apply.
     ``stalled_after``: like ``after``, for a source that answers but cannot commit, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
+    ``purge_binlogs``: the bytes of its own binlogs that each server keeps. None means that Kingbus purges none.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """
 
@@ -210,6 +211,7 @@ class Failover(_Section):
     host_down_after: Annotated[Duration, Field(ge=2)] | None = None
     stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
+    purge_binlogs: Size | None = None
     admin_user_file: FilePath | None = None
     admin_password_file: FilePath | None = None
 

@@ -453,6 +453,13 @@ class Dialect:
         return "SYSTEM_VARIABLES_ADMIN" if self.has_dynamic_privileges else "SUPER"
 
     @property
+    def purge_privilege(self) -> str:
+        """The privilege to run PURGE BINARY LOGS."""
+        if self._mariadb_since(10, 5, 2):
+            return "BINLOG ADMIN"
+        return "BINLOG_ADMIN" if self.has_dynamic_privileges else "SUPER"
+
+    @property
     def replay_privilege(self) -> str:
         """The privilege to run BINLOG statements."""
         if self._mariadb_since(10, 5, 2):

@@ -52,6 +52,9 @@ which losses the cluster survives, in pure functions, and `placement` puts that 
 ``tests/unit/failover/test_hosts.py``, ``tests/unit/failover/test_survival.py``,
 ``tests/integration/failover/test_placement.py``.
 
+The servers' own binlogs. `purge_decisions` decides which files may go, in pure functions, and `purge` purges them.
+Tests: ``tests/unit/failover/test_purge.py``, ``tests/integration/failover/test_purge.py``.
+
 Draining. `drain` acts on the mark of `dbserver.facts.drain`, which says that a server is about to stop. The command and
 the shutdown hook are in `cli.drain`. Tests: ``tests/unit/failover/test_drain.py``,
 ``tests/integration/failover/test_drain.py``.

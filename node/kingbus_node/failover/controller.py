@@ -61,6 +61,7 @@ from kingbus_node.failover.outlook import (
 )
 from kingbus_node.failover.parallel_guard import end_unsafe_parallel_apply
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message, describe_accepted_doubt
+from kingbus_node.failover.purge import BinlogPurger
 from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
@@ -118,6 +119,7 @@ class FailoverController:
         self.source_watch = SourceWatch(self.topology, cluster)
         self._host_watch = HostWatch(self.topology, cluster, self.source_watch, self._wake)
         self._mover = LeaderMover(self.topology, cluster, ingest, switcher.lock)
+        self._purger = BinlogPurger(self.topology)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
@@ -150,7 +152,9 @@ class FailoverController:
 
     def outlook(self) -> Outlook:
         seen = self.topology.observe().for_status()
-        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._automatic.refusal))
+        obstacles = self._purger.obstacles
+        servers = [replace(one, purge_obstacle=obstacles.get(one.server, "")) for one in server_health(seen)]
+        return Outlook(self._protection(seen), servers, next_failover(seen, self._automatic.refusal))
 
     def _protection(self, seen: Observation) -> Protection:
         # Without failover, a lone source is polled only so that applications are routed to it.
@@ -363,7 +367,12 @@ class FailoverController:
     # The thread
 
     def _lead(self, leader_term: LeaderTerm) -> None:
-        with self._watch.running(leader_term), self._host_watch.running(), self._mover.running(leader_term):
+        with (
+            self._purger.running(leader_term),
+            self._watch.running(leader_term),
+            self._host_watch.running(),
+            self._mover.running(leader_term),
+        ):
             while not self.thread.is_over(leader_term):
                 self._manage(leader_term)
 

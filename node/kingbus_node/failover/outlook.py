@@ -33,6 +33,7 @@ from kingbus_node.failover.faults import (
     failover_obstacle,
     source_fault,
 )
+from kingbus_node.failover.history import open_rejoins
 from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
@@ -209,6 +210,7 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             read_obstacle="" if str(at) in readers else _read_obstacle(seen, at),
             reads_only=seen.is_reads_only(at),
             manual_only=seen.is_manual_only(at),
+            was_source=_was_source(seen, at),
             unfinished=at != seen.source and _is_unfinished(poll),
             may_be_empty=at != seen.source and not _is_unfinished(poll) and _may_be_empty(seen, at, poll),
         )
@@ -302,12 +304,29 @@ def reported_candidates(seen: Observation) -> Iterator[Candidate]:
             yield replace(candidate, is_next=endpoint == chosen)
 
 
+def _was_source(seen: Observation, endpoint: Address) -> bool:
+    addresses = (known.address for known in seen.metadata.known_sources.values())
+    return endpoint != seen.source and str(endpoint) in addresses
+
+
+def _has_rejoined(seen: Observation, endpoint: Address) -> bool:
+    """Return whether a former source has been a replica since it was last replaced, even if it is down now."""
+    metadata = seen.metadata | open_rejoins(seen.metadata, seen.config, 0)  # the stored records trail a promotion
+    record = metadata.rejoins.get(str(endpoint))
+    if record is not None and record.state in (RejoinState.REJOINED, RejoinState.REWOUND):
+        return True
+    status = seen.poll(endpoint).status
+    if status is None or status.unfinished or status.dialect.flavor is not seen.state.flavor:
+        return False
+    return seen.replicates_here(status) and not (status.marks or seen.errant_gtids(status))
+
+
 def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: Text) -> ServerHealth:
     name = str(endpoint)
     status = poll.current
     state = seen.state
     source = seen.source
-    is_former = any(known.address == name for known in state.metadata.known_sources.values())
+    is_former = _was_source(seen, endpoint) and not _has_rejoined(seen, endpoint)
     role: Literal["source", "former source", "candidate"] = (
         "source" if endpoint == source else "former source" if is_former else "candidate"
     )

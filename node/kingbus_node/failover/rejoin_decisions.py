@@ -2,6 +2,9 @@
 
 Only a server that a promotion has replaced has a `Metadata.rejoins` record, and that is closed as soon as the server
 replicates again. So nothing that an administrator does to a replica or to any other candidate is ever undone.
+
+A record is also closed when its server is removed from the list, and then opens again if the server is listed again.
+Nobody has watched it in between, so it is rewound only if it has been fenced since it started.
 """
 
 from __future__ import annotations
@@ -48,12 +51,15 @@ class RejoinDecision:
     reason: Text = ""
     advice: Text = ""
     action: RejoinAction | None = None
+    is_unlisted: bool = False  # why the state is LEFT
 
     def applied_to(self, record: AutomaticRejoin, now: float) -> AutomaticRejoin:
         """Return the record after this decision, which is the same one if there is nothing new."""
         failures = record.failures + 1 if self.state is RejoinState.FAILED else record.failures
         reason = str(self.reason)[:_MAX_REASON]
         new = replace(record, state=self.state, reason=reason, advice=str(self.advice), failures=failures)
+        if self.state.is_closed:
+            new = replace(new, was_unlisted=self.is_unlisted)
         return record if new == record else replace(new, time=int(now))
 
 
@@ -61,14 +67,16 @@ def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDec
     """Decide about a server at the Unix time `now`. Return None to leave both it and its record as they are."""
     record = seen.metadata.rejoins.get(str(endpoint))
     status = seen.status(endpoint)
-    if record is None or record.state.is_closed or endpoint == seen.source or not (seen.is_managed and seen.polls):
+    if record is None or not may_be_due(record) or endpoint == seen.source or not (seen.is_managed and seen.polls):
         return None
     if seen.metadata.promotion is not None or why_no_failover(seen.state):
         return None
     if endpoint not in seen.polls:
-        return RejoinDecision(RejoinState.LEFT, "it is no longer a candidate")
+        return RejoinDecision(RejoinState.LEFT, "it is no longer a candidate", is_unlisted=True)
     if status is not None and (closed := _closed(seen, endpoint, status)):
         return closed
+    if record.state.is_closed:
+        return RejoinDecision(RejoinState.WAITING)  # it is listed again
     if seen.config.source.failover.rejoin == "manual" or record.state is RejoinState.REFUSED:
         return None
     if record.state is RejoinState.FAILED and abs(now - record.time) < retry_delay(record.failures):
@@ -84,6 +92,11 @@ def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDec
             RejoinState.WAITING, "a Kingbus command is changing it", "If that was interrupted, run it again"
         )
     return _attempt(seen, endpoint, status)
+
+
+def may_be_due(record: AutomaticRejoin) -> bool:
+    """Return whether a record is open, or would open again if its server were listed."""
+    return not record.state.is_closed or (record.state is RejoinState.LEFT and record.was_unlisted)
 
 
 def current_rejoin(seen: Observation, endpoint: Address) -> AutomaticRejoin | None:
@@ -144,9 +157,17 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
         return RejoinDecision(RejoinState.WAITING, "it has started without the fence in its my.cnf", advice)
     if not (why := why_not_clean(seen, endpoint, status)):
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is making it a replica", action=RejoinAction.REJOIN)
+    if _may_have_been_used(seen, endpoint, status):
+        reason = f"{why}, and may have been in use while it was not listed"
+        return RejoinDecision(RejoinState.WAITING, reason, Message("If nobody needs its changes, run ", command))
     if seen.config.source.failover.rejoin == "rewind":
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is rewinding it", action=RejoinAction.REWIND)
     return RejoinDecision(RejoinState.WAITING, f"{why}, and source.failover.rejoin is clean", Message("Run ", command))
+
+
+def _may_have_been_used(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    """Return whether clients may have written to a server since it was removed from the list."""
+    return seen.metadata.rejoins[str(endpoint)].was_unlisted and not (status.is_unopened or _is_unfinished(status))
 
 
 def _may_have_other_disk(seen: Observation, endpoint: Address, status: PolledServer) -> bool:

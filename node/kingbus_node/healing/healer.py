@@ -17,7 +17,13 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.failover.history import open_rejoins
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.rejoin import rejoin_server
-from kingbus_node.failover.rejoin_decisions import RejoinAction, RejoinDecision, after_failure, decide_rejoin
+from kingbus_node.failover.rejoin_decisions import (
+    RejoinAction,
+    RejoinDecision,
+    after_failure,
+    decide_rejoin,
+    may_be_due,
+)
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import AbandonedSessions
 from kingbus_node.healing.errant_files import without_expired
@@ -72,7 +78,7 @@ class Healer:
             topology.record(term, change)
 
     def _heal(self, term: LeaderTerm) -> None:
-        if all(record.state.is_closed for record in self._topology.metadata.rejoins.values()):
+        if not any(map(may_be_due, self._topology.metadata.rejoins.values())):
             return
         seen = self._topology.observe()
         due = dict[Address, RejoinAction]()

@@ -217,6 +217,7 @@ def _source(inputs: Inputs) -> Json:
             "crashed_after": source.failover.crashed_after,
             "host_down_after": source.failover.host_down_after,
             "stalled_after": source.failover.stalled_after,
+            "purge_binlogs": source.failover.purge_binlogs and int(quantity(source.failover.purge_binlogs)),
             "read_replicas": [address(endpoint) for endpoint in source.failover.read_replicas or ()] or None,
             "max_read_lag": source.failover.max_read_lag,
             "read_from_source": source.failover.read_from_source,

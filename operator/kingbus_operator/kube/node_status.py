@@ -107,6 +107,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         supports_filters=status.supports_filters,
         supports_keep_table_ids=status.supports_keep_table_ids,
         supports_placement=status.supports_placement,
+        supports_purge=status.supports_purge,
         config=_config(status.config),
         servers=_servers(status, raw_servers),
         ignores_reads=any(dig(server, "takes_reads") is None for server in raw_servers),

@@ -200,6 +200,7 @@ class NodeView:
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
     supports_placement: bool = False  # and ``host_down_after``
+    supports_purge: bool = False
     config: ConfigView | None = None  # None for an earlier release, which reads its file only when it starts
     servers: tuple[ServerView, ...] = ()
     ignores_reads: bool = False  # it manages servers, but is of a release that does not route reads

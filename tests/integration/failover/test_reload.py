@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from integration.failover.reloading import reload, write
 from support.commands import kingbus
-from support.failover.testbed import MARIADB, MYSQL, CommandRefused
+from support.failover.healing import wait_rejoin, with_table
+from support.failover.rejoining import CHANGE, assert_equal_replica, crash, roles
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused, log_of
 from support.workloads.repeating import repeating
 
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
@@ -92,3 +94,23 @@ def test_candidates_and_failover_change_without_a_restart(begin, release):
     lines = ("Needs restart node-1, node-2: to apply log.format", "node-3: the configuration file is not in effect")
     wait_until(lambda: all(map(shown().__contains__, lines)), 60, "the status of all nodes", found=shown)
     assert all(node.log.read_text().count(" starting node=") == 1 for node in nodes)
+
+
+@pytest.mark.parametrize("release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
+def test_former_source_that_is_listed_again_rejoins_by_itself(begin, release):
+    stage = with_table(begin(release, nodes=1, rejoin="rewind"))
+    (node,) = stage.cluster.nodes
+    old, new = roles(stage)
+    crash(stage, old, CHANGE)
+    wait_rejoin(stage, old, "waiting")
+    write([node], {"endpoints": [stage.name(new)]}, {"candidates": []})
+    reload(node)
+    wait_until(lambda: "no longer a candidate" in log_of(stage), 60, "the leader to give the server up")
+    old.start()
+
+    write([node], failover={"candidates": [stage.name(old)]})
+    reload(node)
+
+    wait_rejoin(stage, old, "rewound")
+    assert_equal_replica(stage, old)
+    assert [server["role"] for server in node.status()["servers"]] == ["source", "candidate"]

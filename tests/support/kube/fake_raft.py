@@ -109,6 +109,7 @@ class FakeRafts:
             supports_filters=True,
             supports_keep_table_ids=True,
             supports_placement=True,
+            supports_purge=True,
         )
 
     # Commands. They raise RefusedError.

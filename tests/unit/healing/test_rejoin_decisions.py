@@ -116,6 +116,57 @@ def test_other_server_at_the_same_address_is_left_alone():
     assert outcome(seen(ERRANT, metadata=known)) is LEFT
 
 
+def decided(status, record):
+    """Return the record after a decision. A `status` of None means that the server is not listed."""
+    found = seen(status or CLEAN, record=record)
+    if status is None:
+        found = replace(found, polls={DB1: found.polls[DB1]})
+    return decide_rejoin(found, DB2, NOW).applied_to(record, NOW)
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        pytest.param(CLEAN, REJOIN, id="clean"),
+        pytest.param(replace(CLEAN, mode_changed=True), REJOIN, id="clean-and-was-opened"),
+        pytest.param(ERRANT, REWIND, id="errant"),
+        pytest.param(replace(ERRANT, mode_changed=True), WAITING, id="errant-and-was-opened"),
+        pytest.param(DOWN, WAITING, id="down"),
+    ],
+)
+def test_former_source_that_is_listed_again_rejoins_unless_it_may_have_been_used(status, expected):
+    unlisted = decided(None, DUE)
+    assert unlisted.state is LEFT
+    assert decided(None, unlisted) == unlisted
+    assert outcome(seen(status, record=decided(status, unlisted))) is expected
+
+
+def test_server_that_was_taken_over_while_it_was_not_listed_is_left_for_good():
+    taken_over = decided(replace(CLEAN, upstream=replace(UPSTREAM, uuid="other")), decided(None, DUE))
+    assert taken_over.state is LEFT
+    assert outcome(seen(CLEAN, record=taken_over)) is None
+
+
+@pytest.mark.parametrize(
+    ("status", "record", "role"),
+    [
+        pytest.param(CLEAN, DUE, "former source", id="detached"),
+        pytest.param(DOWN, DUE, "former source", id="down"),
+        pytest.param(replace(ERRANT, upstream=UPSTREAM), DUE, "former source", id="errant"),
+        pytest.param(replica_status(), None, "candidate", id="replicates"),
+        pytest.param(DOWN, replace(DUE, state=REJOINED), "candidate", id="down-after-its-rejoin"),
+    ],
+)
+def test_former_source_is_a_candidate_once_it_has_rejoined(status, record, role):
+    source, other = server_health(seen(status, record=record))
+    assert (other.role, other.was_source, source.was_source) == (role, True, False)
+
+
+def test_source_that_is_replaced_a_second_time_is_a_former_source_at_once():
+    again = Metadata.last_promotion.to(FinishedPromotion(number=3, to=str(DB1), former=str(DB2), time=NOW))
+    assert server_health(seen(DOWN, record=replace(DUE, state=REJOINED), metadata=again))[1].role == "former source"
+
+
 def test_wiped_mariadb_is_not_clean():
     source = replace(MARIADB, identity=ServerIdentity(1))
     assert outcome(seen(MARIADB, "clean", others={DB1: source}, flavor=Flavor.MARIADB, log="0-1-5")) is WAITING

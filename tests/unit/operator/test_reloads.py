@@ -126,36 +126,44 @@ def test_priorities_and_manual_only_are_in_the_file_only_if_set():
     assert given == plain | {"priorities": {"db:3306": 5}, "manual_only": ["db2:3306"]}
 
 
-def has_host_down_wait(world):
-    return "host_down_after: 2.5s" in world.objects["ConfigMap", "orders-config"]["data"]["kingbus.yaml"]
+newer_settings = pytest.mark.parametrize(
+    ("field", "line"),
+    [({"hostDownAfter": "2.5s"}, "host_down_after: 2.5s"), ({"purgeBinlogs": "1Ki"}, "purge_binlogs: 1024")],
+)
 
 
-def test_host_down_wait_is_kept_from_nodes_of_an_earlier_release():
-    world = changed(source(hostDownAfter="2.5s"))
+def has_line(world, line):
+    return line in world.objects["ConfigMap", "orders-config"]["data"]["kingbus.yaml"]
+
+
+@newer_settings
+def test_newer_setting_is_kept_from_nodes_of_an_earlier_release(field, line):
+    world = changed(source(**field))
     world.earlier_nodes = {0}
     world.settle()
-    assert not has_host_down_wait(world)
+    assert not has_line(world, line)
 
     world.crash(0)
     world.reconcile()
-    assert not has_host_down_wait(world)
+    assert not has_line(world, line)
 
     world.earlier_nodes = set()
     world.settle()
-    assert (has_host_down_wait(world), world.actions(RestartPod)) == (True, [])
+    assert (has_line(world, line), world.actions(RestartPod)) == (True, [])
 
     world.crash(0)
     world.reconcile()
-    assert has_host_down_wait(world)
+    assert has_line(world, line)
 
 
-@pytest.mark.parametrize(("pinned", "has_wait"), [(None, True), ("kingbus:0.5.0", False)])
-def test_new_cluster_starts_with_the_host_down_wait_unless_it_names_an_image(pinned, has_wait):
+@pytest.mark.parametrize(("pinned", "is_set"), [(None, True), ("kingbus:0.5.0", False)])
+@newer_settings
+def test_new_cluster_starts_with_a_newer_setting_unless_it_names_an_image(field, line, pinned, is_set):
     wanted = desired()
-    given = spec(image=pinned, source=source(hostDownAfter="2.5s"))
+    given = spec(image=pinned, source=source(**field))
     world = Model(replace(wanted, cluster=replace(wanted.cluster, spec=given)))
     world.reconcile()
-    assert has_host_down_wait(world) is has_wait
+    assert has_line(world, line) is is_set
 
 
 def test_nodes_reload_the_keys_that_restart_no_pod_and_report_their_file():

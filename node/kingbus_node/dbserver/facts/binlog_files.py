@@ -93,9 +93,16 @@ def read_binlog_heads(server: Queries) -> Iterator[BinlogHead]:
     """Yield the files, newest first, with a query for each. Raises BinlogError. On MariaDB this hangs while commits
     wait for an acknowledgement.
     """
+    for name, size in reversed(read_binlog_files(server)):
+        before = read_gtids_before(server, name)
+        yield BinlogHead(name, size, executed_from_json(server.dialect.flavor, "") if before is None else before)
+
+
+def read_gtids_before(server: Queries, file: str) -> ExecutedSet | None:
+    """Return the GTIDs that precede a file; None if it does not list them. Raises BinlogError."""
     dialect = server.dialect
     count = 3 if dialect.is_mariadb else 2  # MariaDB may have START_ENCRYPTION before its GTID_LIST
-    for name, size in reversed(read_binlog_files(server)):
-        events = read_listed_events(server, name, count)
-        gtids = next((event.info for event in events if event.type in ("Previous_gtids", "Gtid_list")), "")
-        yield BinlogHead(name, size, executed_from_json(dialect.flavor, gtids.strip("[]")))
+    for event in read_listed_events(server, file, count):
+        if event.type in ("Previous_gtids", "Gtid_list"):
+            return executed_from_json(dialect.flavor, event.info.strip("[]"))
+    return None

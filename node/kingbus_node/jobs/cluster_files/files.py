@@ -504,6 +504,7 @@ class NodeAccount:
     reads: bool = False  # it reads the binlog
     manages: bool = False  # it fences and promotes servers
     rewinds: bool = False  # it undoes a former source's errant transactions
+    purges: bool = False  # it purges the servers' binlogs
 
 
 def pins_keys(settings: SourceSettings) -> bool:

@@ -170,6 +170,8 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
         failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
     if settings.failover.host_down_after is not None:
         failover.setdefault("hostDownAfter", f"{settings.failover.host_down_after:g}s")
+    if settings.failover.purge_binlogs is not None:
+        failover.setdefault("purgeBinlogs", str(settings.failover.purge_binlogs))
     candidates = failover.setdefault("candidates", [])
     readers = _addresses(failover.get("readReplicas", ()))
     added_readers = [server for server in settings.failover.read_replicas if server not in readers]
@@ -447,7 +449,7 @@ def _copy_source(source: Document, own: Document, running: ClusterFiles, local: 
     """Copy the servers, modes and keys of the cluster's ``spec.source`` to the manifest's `own`, and to its files."""
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
     failover = own.setdefault("failover", {})
-    copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter", "hostDownAfter")
+    copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter", "hostDownAfter", "purgeBinlogs")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
     _set_optional(failover, "readReplicas", source["failover"].get("readReplicas", []))
     _set_modes(failover, running.config.source)
@@ -507,6 +509,7 @@ def _set_servers(settings: Document, source: Document) -> None:
     _set_optional(settings["failover"], "read_replicas", [*map(str, _addresses(failover.get("readReplicas", ())))])
     _set_optional(settings["failover"], "crashed_after", failover.get("crashedAfter", ""))
     _set_optional(settings["failover"], "host_down_after", failover.get("hostDownAfter", ""))
+    _set_optional(settings["failover"], "purge_binlogs", failover.get("purgeBinlogs", ""))
     entries = [*source["endpoints"], *failover.get("candidates", ())]
     by_address = dict(zip(map(str, _addresses(entries)), entries, strict=True))
     priorities = {server: entry["priority"] for server, entry in by_address.items() if "priority" in entry}

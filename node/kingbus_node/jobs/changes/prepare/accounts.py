@@ -113,7 +113,9 @@ def node_privileges(dialect: Dialect, account: NodeAccount, *, failover: bool) -
     if account.manages:
         yield from dialect.admin_privileges
     if account.rewinds:
-        yield from rewind_privileges(dialect)
+        yield from rewind_privileges(dialect)  # which include the one to purge
+    elif account.purges and dialect.purge_privilege not in dialect.admin_privileges:
+        yield dialect.purge_privilege
 
 
 def create_user(

@@ -289,7 +289,8 @@ def _account(
     password = generate_password(server.variables for server in servers) if is_new else read_password(file)
     files.add(file, password)
     rewinds = manages and files.config.source.failover.rejoin == "rewind"
-    return NodeAccount(user, password, files.shown(file), is_new, reads, manages, rewinds)
+    purges = manages and files.config.source.failover.purge_binlogs is not None
+    return NodeAccount(user, password, files.shown(file), is_new, reads, manages, rewinds, purges)
 
 
 def plan_keys(files: ClusterFiles, keys: Mapping[Address, str], observer: Observer) -> None:

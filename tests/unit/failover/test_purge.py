@@ -1,0 +1,94 @@
+"""Which of a server's own binlog files may be purged. The log has the first ten transactions of DB1."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from unit.failover.observations import (
+    DB1,
+    DB2,
+    DB3,
+    ENFORCED,
+    MARIADB,
+    RECONNECTING,
+    UPSTREAM,
+    UUID1,
+    UUID2,
+    gtids,
+    observation,
+    replica_status,
+    source_status,
+)
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.errors import Cause
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.purge_decisions import Hold, may_list_files, surplus_files, why_held
+from kingbus_node.store.metadata import Metadata, Promotion
+
+ERRANT = replica_status(gtids=ServerGtids(GtidSet.parse(f"{UUID1}:1-10,{UUID2}:1")))
+
+
+@pytest.mark.parametrize(
+    ("sizes", "keep", "count"),
+    [([10, 10, 10, 5], 15, 2), ([10, 10, 10, 5], 16, 1), ([10, 10], 11, 0), ([10, 10, 99], 0, 2), ([99], 0, 0)],
+)
+def test_oldest_files_are_surplus_while_the_size_to_keep_remains(sizes, keep, count):
+    files = [FilePosition(f"binlog.{number}", size) for number, size in enumerate(sizes)]
+    assert surplus_files(files, keep) == files[:count]
+
+
+@pytest.mark.parametrize(
+    ("server", "status", "logged", "hold"),
+    [
+        pytest.param(DB1, source_status(), gtids(9), None, id="source"),
+        pytest.param(DB2, replica_status(), gtids(9), None, id="replica"),
+        pytest.param(DB1, source_status(12), gtids(11), Hold.NOT_IN_LOG, id="not-committed"),
+        pytest.param(DB1, source_status(12), gtids(10), Hold.NEWEST, id="last-common-transaction"),
+        pytest.param(DB1, source_status(), None, Hold.NOT_COMPARABLE, id="no-list-of-gtids"),
+        pytest.param(DB1, source_status(), MariadbState(), Hold.NOT_COMPARABLE, id="other-flavor"),
+        pytest.param(DB2, ERRANT, gtids(5), None, id="before-the-errant-transaction"),
+        pytest.param(DB2, ERRANT, gtids(5) | GtidSet.parse(f"{UUID2}:1"), Hold.NOT_IN_LOG, id="errant"),
+        pytest.param(DB2, replica_status(upstream=None), gtids(5), Hold.NOT_OURS, id="not-rejoined"),
+        pytest.param(
+            DB2, replica_status(upstream=replace(UPSTREAM, uuid="other")), gtids(5), Hold.NOT_OURS, id="other-cluster"
+        ),
+        pytest.param(DB2, replica_status(is_held=True), gtids(5), Hold.COMMAND, id="a-command-runs"),
+        pytest.param(DB2, replica_status(unfinished=True), gtids(5), Hold.COMMAND, id="interrupted-command"),
+        pytest.param(DB2, LastPoll(replica_status(), outdated=True), gtids(5), Hold.NOT_COMPARABLE, id="outdated"),
+    ],
+)
+def test_file_goes_only_if_the_log_has_it_and_nothing_needs_it(server, status, logged, hold):
+    assert why_held(observation({server: status}), server, logged) is hold
+
+
+def test_candidate_that_is_down_or_behind_does_not_hold_the_files_of_the_source():
+    seen = observation({DB1: source_status(), DB2: LastPoll(error="refused"), DB3: replica_status(1)})
+    assert why_held(seen, DB1, gtids(9)) is None
+
+
+def test_nothing_is_purged_during_a_promotion_or_without_failover():
+    polls = {DB1: source_status()}
+    promotion = Metadata.promotion.to(Promotion(1, str(DB2), str(DB1)))
+    assert why_held(observation(polls, metadata=promotion), DB1, gtids(5)) is Hold.PROMOTION
+    assert why_held(observation(polls, mode="off"), DB1, gtids(5)) is Hold.NOT_OURS
+
+
+def test_mariadb_with_the_same_gtids_and_another_history_keeps_its_files():
+    status = replace(MARIADB, gtids=ServerGtids(MariadbState.parse("0-1-10")))
+    seen = observation({DB1: status}, flavor=Flavor.MARIADB, log="0-1-10")
+    logged = MariadbState.parse("0-1-5")
+    refusing = replace(RECONNECTING, cause=Cause.OTHER_HISTORY)
+    assert why_held(seen, DB1, logged) is None
+    assert why_held(replace(seen, reader=refusing), DB1, logged) is Hold.NOT_OURS
+
+
+def test_mariadb_is_not_asked_for_its_files_while_nobody_acknowledges_its_commits():
+    seen = observation({DB1: replace(MARIADB, semi_sync=replace(ENFORCED, waiting=2))}, flavor=Flavor.MARIADB)
+    assert may_list_files(seen, DB1)
+    assert not may_list_files(replace(seen, reader=RECONNECTING), DB1)
