@@ -6,6 +6,7 @@ import getpass
 import re
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -90,6 +91,9 @@ def test_root_that_logs_in_only_by_socket_gets_a_remedy_that_works(pool: Pool, t
     assert re.search("error 1698.* only by socket", refusal("user=root\npassword=guessed"))
     by_socket("SET sql_log_bin = 0; DROP USER root@'127.0.0.1'")  # as from another host
     assert "only by socket" in refusal("user=root")
+    with pytest.raises(Refused) as of_pod:  # as through a port-forward
+        replace(Login.read(file), route=lambda _: address).connect(Address("mysql-0.mysql", 3306))
+    assert "socket" not in str(of_pod.value).replace(str(file), "")
     by_socket("SET sql_log_bin = 0; DROP USER repl; FLUSH PRIVILEGES")  # no account is left for that host
     assert re.search("error 1130.* only by socket", refusal("user=root\npassword=guessed"))
 

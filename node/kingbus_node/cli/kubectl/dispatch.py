@@ -23,7 +23,7 @@ from kingbus_node.cli.kubectl.fill import delegate_fill
 from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_routes
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
-from kingbus_node.cli.kubectl.undo import run_undo
+from kingbus_node.cli.kubectl.undo import run_undo, undo_login
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.typed import TYPED
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
@@ -199,10 +199,11 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
             edited = cluster.name if needs.spec else None
             return run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health, edited)
 
+    jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
+    if needs.undoes:
+        with undo_login(kubectl, cluster):
+            return run_here() if options.local else run_undo(jobs, words, run_here)
     if not options.local:
-        jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
-        if needs.undoes:
-            return run_undo(jobs, words, run_here)
         if needs.fills and options.manifest:
             return print_candidate_manifest(cluster, jobs, words)
         if needs.fills:

@@ -69,6 +69,7 @@ def main(arguments: Sequence[str]) -> int:
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_MarkedOutput()), "utf-8", "backslashreplace", line_buffering=True)
     TYPED.set(options.typed or words)
     ADAPT.set(_adapt)
+    _mark_as_job()
     try:
         return int(kingbus(words, prog_name="kubectl kingbus", standalone_mode=False) or 0)
     except click.Abort:
@@ -80,6 +81,12 @@ def main(arguments: Sequence[str]) -> int:
     except click.ClickException as error:
         _report(error=error.message, reason=_find_reason(error))
         return error.exit_code
+
+
+def _mark_as_job() -> None:
+    from kingbus_node.dbserver.dba.login import ON_KUBERNETES
+
+    ON_KUBERNETES.set(True)
 
 
 def _find_login_problem(server: str) -> str | None:

@@ -44,6 +44,11 @@ ROUTE: Final[ContextVar[Callable[[Address], Address]]] = ContextVar("route", def
 port-forward.
 """
 
+ON_KUBERNETES: Final = ContextVar("on_kubernetes", default=False)
+"""Whether this process is a Job of ``kubectl kingbus``."""
+DEFAULT_LOGIN: Final[ContextVar[Callable[[], Login] | None]] = ContextVar("default_login", default=None)
+"""Returns the login that replaces `DEFAULT_FILE`. ``kubectl kingbus`` sets it to read a Secret."""
+
 _SWITCHES: Final = {"1": True, "on": True, "true": True, "0": False, "off": False, "false": False}
 _UNSUPPORTED: Final = ("ssl-crl", "ssl-crlpath", "ssl-fp", "ssl-fplist")
 """Checks of the server's certificate that we cannot make. To ignore one would trust a server that the DBA does not."""
@@ -127,8 +132,12 @@ class Login:
         return cls(user, password, settings.tls, settings.public_key_file, is_node=True, trusts_server=trusts)
 
     @classmethod
-    def read(cls, path: Path | None) -> Self:
-        """Read an option file. None means ``~/.my.cnf``, which need not exist. Raises OperationError."""
+    def read(cls, path: Path | None) -> Login:
+        """Read an option file. None means `DEFAULT_LOGIN`, or else ``~/.my.cnf``, which need not exist.
+        Raises OperationError.
+        """
+        if path is None and (default := DEFAULT_LOGIN.get()) is not None:
+            return default()
         file = (path or Path(DEFAULT_FILE)).expanduser()
         if path is None and not file.exists():
             origin = f"{file} does not exist: name an option file with --defaults-file"
@@ -156,7 +165,8 @@ class Login:
         """Log in over TCP, and lift the server's limits on the rows and the time of a query, which are meant for
         applications. Raises Refused, with the server's error code, QueryError or Disconnected.
         """
-        connection = self._log_in(self.route(address))
+        routed = self.route(address)
+        connection = self._log_in(routed, on_kubernetes=routed != address or ON_KUBERNETES.get())
         try:
             connection.query(
                 f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
@@ -174,7 +184,7 @@ class Login:
         routed = self.route(address)
         return address if routed == address else PinnedAddress(address.host, routed.port, routed.host)
 
-    def _log_in(self, address: Address) -> ServerConnection:
+    def _log_in(self, address: Address, *, on_kubernetes: bool) -> ServerConnection:
         settings = SourceSettings(
             endpoints=(address,), tls=self.tls, public_key_file=self.public_key_file, get_public_key=self.trusts_server
         )
@@ -188,7 +198,8 @@ class Login:
             for setting, option in _OPTION_NAMES.items():
                 message = message.replace(setting, option)
             if error.code in UNKNOWN_LOGIN and self.origin:
-                explained = f"{message}; {self.origin}{self._socket_remedy(error.code)}"
+                remedy = "" if on_kubernetes else self._socket_remedy(error.code)
+                explained = f"{message}; {self.origin}{remedy}"
                 raise UnknownLogin(explained, code=error.code, refusal=message) from error
             raise Refused(message, code=error.code) from error
 
