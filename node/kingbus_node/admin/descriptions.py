@@ -383,6 +383,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
         "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",
         "manual_only": "Whether it is listed in `source.failover.manual_only`, so that it is promoted only by name.",
+        "lost_accounts": "The nodes' users that its grant tables lack, or have with another password or fewer "
+        "privileges.",
+        "unknown_login": "Whether it refuses the admin account's name or password.",
         "unfinished": "Whether a command is changing its data, or was interrupted.",
         "may_be_empty": "Whether it is no replica and has none of the cluster's transactions, or refuses the login as "
         "a new server would.",

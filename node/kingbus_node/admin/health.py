@@ -23,6 +23,7 @@ from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.api.typed_messages import decode_messages
 from kingbus_node.dbserver.errors import Cause
+from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST, RESTORE_ACCOUNTS
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.choice import ONLY_MANUAL
 from kingbus_node.failover.monitor import MAX_LAG
@@ -158,6 +159,7 @@ def _leader_problems(status: Status) -> Iterator[StatusProblem]:
     about_source = _with_next_failover(status, [*faults, *_protection_problems(status)])
     causes = _candidates_that_end_protection(status)
     yield from about_source[: len(faults)]
+    yield from _account_problems(status.servers)
     yield from _server_problems(causes, is_protected=False)
     yield from about_source[len(faults) :]
     if (skew := abs(status.source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
@@ -402,6 +404,23 @@ def _has_all_commits(status: Status) -> bool:
 # Failover, and the managed servers
 
 
+def _account_problems(servers: Sequence[ServerHealth]) -> Iterator[StatusProblem]:
+    """Yield the loss of the nodes' accounts. A candidate that refuses the login has more likely lost all its data."""
+    for server in servers:
+        if server.role == "source" and server.unknown_login:
+            summary = f"the source {server.server} refuses Kingbus's admin account"
+            yield StatusProblem(ProblemCode.ACCOUNTS_LOST, summary, advice=IF_ACCOUNTS_ARE_LOST)
+    if losers := [server for server in servers if server.lost_accounts]:
+        users = ", ".join(sorted({user for server in losers for user in server.lost_accounts}))
+        yield StatusProblem(
+            ProblemCode.ACCOUNTS_LOST,
+            "Kingbus's accounts are lost, so a restart would lock it out",
+            f"the grant tables of {', '.join(server.server for server in losers)} lack {users}, or their passwords or "
+            "privileges, as after loading a dump of all databases",
+            Message("Once such a load has ended, run ", RESTORE_ACCOUNTS),
+        )
+
+
 def _protection_problems(status: Status) -> Iterator[StatusProblem]:
     protected = status.protected
     if protected is None:
@@ -444,6 +463,8 @@ def _polling_problem(server: ServerHealth, name: str) -> StatusProblem | None:
         return StatusProblem(ProblemCode.SERVER_DOWN, f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
     if server.state == "refused":
         advice = Message(describe_refill(server.server), f". Otherwise fix the error, or {_RETIRE_ADVICE}")
+        if server.unknown_login:
+            advice = Message(IF_ACCOUNTS_ARE_LOST, ". ", advice)
         return StatusProblem(ProblemCode.SERVER_REFUSED, f"{name} cannot be polled", server.error, advice)
     return None
 

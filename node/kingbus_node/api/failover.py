@@ -71,6 +71,8 @@ class ServerHealth:
     tuning_obstacle: Text = ""
     awaited_lock: str = ""
     manual_only: bool = False
+    lost_accounts: Sequence[str] = ()
+    unknown_login: bool = False
     was_source: bool = False
     purge_obstacle: str = ""
 

@@ -103,6 +103,8 @@ class ProblemCode(StrEnum):
 
     # Failover, and the managed servers other than the source
 
+    ACCOUNTS_LOST = auto()
+    """A managed server's grant tables have lost the nodes' accounts, or the source refuses the admin account."""
     PROTECTION_UNKNOWN = auto()
     """The leader has not polled the managed servers yet."""
     SOURCE_UNPROTECTED = auto()

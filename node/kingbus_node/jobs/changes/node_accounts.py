@@ -88,4 +88,5 @@ def _node_accounts(settings: SourceSettings) -> Iterator[NodeAccount]:
             reads=user == reader,
             manages=user == admin,
             rewinds=user == admin and settings.failover.rejoin == "rewind",
+            purges=user == admin and settings.failover.purge_binlogs is not None,
         )
