@@ -211,6 +211,8 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             reads_only=seen.is_reads_only(at),
             manual_only=seen.is_manual_only(at),
             was_source=_was_source(seen, at),
+            lost_accounts=[] if poll.current is None else list(poll.current.lost_accounts),
+            unknown_login=poll.unknown_login,
             unfinished=at != seen.source and _is_unfinished(poll),
             may_be_empty=at != seen.source and not _is_unfinished(poll) and _may_be_empty(seen, at, poll),
         )

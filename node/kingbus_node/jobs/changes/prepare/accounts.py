@@ -23,6 +23,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
 from kingbus_node.dbserver.facts.grants import Grants, read_grants
+from kingbus_node.dbserver.managed.lost_accounts import GRANT_TABLES
 from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
@@ -86,6 +87,9 @@ def plan_accounts(
         reads_performance_schema = account.manages and server.dialect.relies_on_performance_schema
         if reads_performance_schema and not grants.has("SELECT", "performance_schema.*"):
             statements.append(f"GRANT {OPTIONAL_GRANT} TO {name}")
+        # With this, the nodes notice that a dump has replaced their accounts. To rewind, they may read all tables.
+        if account.manages and not account.rewinds and not grants.has("SELECT", GRANT_TABLES):
+            statements.append(f"GRANT SELECT ON {GRANT_TABLES} TO {name}")
         if statements:
             planned[account.user] = statements
     if planned:
