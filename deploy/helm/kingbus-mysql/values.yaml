@@ -12,13 +12,13 @@ image:
   # Names of Secrets, for all pods of this chart and for the Kingbus nodes.
   pullSecrets: []
 
-# The volume of each server. Kubernetes does not let an upgrade change these values.
+# The volume of each server, of which a tenth is for binlogs. Kubernetes does not let an upgrade change these values.
 storage:
   size: 20Gi
-  # Also for the volumes of the Kingbus nodes. Default: the cluster's default class.
+  # Also for the volumes of a new release's Kingbus nodes. Default: the cluster's default class.
   storageClassName: ""
 
-# The buffer pool is sized from the memory request, unless myCnf sets innodb_buffer_pool_size.
+# The buffer pool gets three quarters of the memory request less 512Mi, unless myCnf sets innodb_buffer_pool_size.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
 
@@ -38,7 +38,8 @@ promotion: {}
 # A change restarts the servers.
 spread: Required
 
-# These three apply to the servers and to the Kingbus nodes, because commits depend on both.
+# These three apply to the servers and to the Kingbus nodes, because commits depend on both. If an upgrade changes
+# nodeSelector, the Kingbus nodes only prefer the new hosts, because their volumes may be tied to others.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -46,7 +47,9 @@ priorityClassName: ""
 # For the servers' pods, in the form that Kubernetes gives these fields.
 podAnnotations: {}
 podLabels: {}
+# Added to the rule of spread.
 affinity: {}
+# Replaces the preference for different zones.
 topologySpreadConstraints: []
 sidecars: []
 initContainers: []
@@ -55,7 +58,7 @@ extraVolumes: []
 extraVolumeMounts: []
 extraEnvVars: []
 
-# Merged over the defaults, which meet the restricted Pod Security Standard with user and group 999.
+# For this chart's pods. Merged over defaults that meet the restricted Pod Security Standard, with user and group 999.
 podSecurityContext: {}
 containerSecurityContext: {}
 
