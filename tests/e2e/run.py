@@ -177,7 +177,8 @@ def _kind_test(arguments: Sequence[str]) -> int:
 
 def _pytest(network: Sequence[str], variables: dict[str, str], arguments: Sequence[str]) -> int:
     """Run pytest in a network namespace, with the cluster's DNS server as the resolver."""
-    environment = {**os.environ, **variables}
+    exporter = yaml.safe_load((ROOT / "deploy/helm/kingbus-mysql/values.yaml").read_text())["metrics"]["image"]
+    environment = {"E2E_IMAGE_EXPORTER": f"{exporter['repository']}:{exporter['tag']}", **os.environ, **variables}
     tests = str(ROOT / "tests" / "e2e")
     paths = [] if any(argument.startswith("tests/e2e/") for argument in arguments) else [tests]
     command = [sys.executable, "-m", "pytest", "--timeout=900", *paths, *arguments]
