@@ -17,6 +17,7 @@ from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.aliases import resolve_alias
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
+from kingbus_node.cli.kubectl.chart_servers import refuse_change_of_servers
 from kingbus_node.cli.kubectl.cluster import Cluster, fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
 from kingbus_node.cli.kubectl.fill import delegate_fill
@@ -31,7 +32,6 @@ from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import FOR_PLUGIN, PLUGIN, suggest
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
-_PROMOTION_OPTIONS: Final = frozenset({"--priority", "--manual-only", "--no-manual-only"})
 
 
 def main() -> NoReturn:
@@ -185,11 +185,7 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
             print_error("Running on this machine, because --config names a local file.")
         return None
     cluster = find_cluster(kubectl, options.cluster)
-    if needs.fills and cluster.is_database_chart and not _PROMOTION_OPTIONS.isdisjoint(given):
-        fail(
-            f"{cluster.name} belongs to the chart kingbus-mysql. Set its value promotion.N.priority or "
-            "promotion.N.manualOnly instead, where N is the number of the server's pod"
-        )
+    refuse_change_of_servers(cluster, words)
     pod = cluster.leader if options.pod == "leader" else options.pod
     if needs.node and "--node" not in given:
         words.append(f"--node={cluster.service}")
