@@ -34,6 +34,7 @@ commands:
   source install-plugin     install the semi-sync or clone plugin on a MySQL server
   source drain HOST:PORT    switch over and fence a server before it stops; --print kubernetes gives a preStop hook
   source rejoin HOST:PORT   make a former source a replica; * with --rewind or --rebuild
+  source restore-accounts   restore the accounts that a dump of all databases has replaced
   source switch HOST:PORT   replicate from another server, and update the BinlogCluster
   verify                    check the binlogs stored on every pod, or on --pod, for corruption
   logs                      print the pods' logs; takes the options of `kubectl logs`: -f, --since=1h, --previous
@@ -71,6 +72,7 @@ class Needs(NamedTuple):
     job: bool = False  # it runs as a Job
     fills: bool = False  # only its fill does
     undoes: bool = False  # it does only if it needs the archive
+    restores_accounts: bool = False  # it logs in with the resource's administrator, and restores the chart's too
     client: bool = False  # its Job needs the server's client program
 
 
@@ -97,6 +99,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "source drain": Needs(),
     "source rejoin --rebuild": Needs(node=True, job=True, client=True),
     "source rejoin --rewind": Needs(node=True, job=True),
+    "source restore-accounts": Needs(spec=True, restores_accounts=True),
     "users": Needs(spec=True),
 }
 """A row is for a group, a command, or a command with one of its flags. The first that fits counts."""

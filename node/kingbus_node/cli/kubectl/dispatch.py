@@ -17,6 +17,7 @@ from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.aliases import resolve_alias
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
+from kingbus_node.cli.kubectl.chart_accounts import run_restore_accounts
 from kingbus_node.cli.kubectl.chart_servers import refuse_change_of_servers
 from kingbus_node.cli.kubectl.cluster import Cluster, fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
@@ -195,6 +196,8 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
             edited = cluster.name if needs.spec else None
             return run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health, edited)
 
+    if needs.restores_accounts:
+        return run_restore_accounts(kubectl, cluster, words, run_here)
     jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
     if needs.undoes:
         with undo_login(kubectl, cluster):

@@ -79,7 +79,7 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
             try:
                 session = stack.enter_context(contextlib.closing(_log_in(context, address, fallback)))
             except UnknownLogin as error:
-                work_left.append(f"{error.refusal}. {_USE_FALLBACK}.")
+                work_left.append(f"{address}: {error.refusal}. {_USE_FALLBACK}.")
             except (Disconnected, Refused) as error:
                 work_left.append(Message(error, f". Run this command again when {address} admits you."))
             else:
