@@ -55,6 +55,7 @@ from kingbus_operator.planning.actions import (
 from kingbus_operator.planning.bootstrap import archive_problems, mark_volumes, volume_problems
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
+from kingbus_operator.planning.initial_placement import with_initial_placement
 from kingbus_operator.planning.newer_settings import without_unknown_settings
 from kingbus_operator.planning.observed import (
     ClaimView,
@@ -311,7 +312,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
     live = _live_configuration(desired, observed)
     size = dig(observed.statefulset, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage")
     return Inputs(
-        cluster=without_unknown_settings(desired.cluster, observed, live),
+        cluster=without_unknown_settings(with_initial_placement(desired.cluster, observed), observed, live),
         image=desired.image,
         replicas=pods,
         certificates=desired.certificates,

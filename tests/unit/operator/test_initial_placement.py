@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from unit.operator.builders import inputs
 from unit.operator.model import Model, desired
 
-from kingbus_operator.build.statefulset import statefulset
-from kingbus_operator.planning.initial_placement import with_initial_placement
+from kingbus_operator.planning.actions import RestartPod
 from kingbus_operator.planning.observed import dig
 
 INITIAL = {"storage": {"size": "50Gi", "initialStorageClassName": "fast"}, "initialNodeSelector": {"pool": "db"}}
@@ -22,8 +18,9 @@ def running(**fields):
 
 
 def built_for(world, **fields):
-    given = inputs(**fields)
-    return statefulset(replace(given, cluster=with_initial_placement(given.cluster, world.observed())))["spec"]
+    world.wanted = desired(**fields)
+    world.settle()
+    return world.objects["StatefulSet", "orders"]["spec"]
 
 
 def storage_class(spec):
@@ -31,9 +28,11 @@ def storage_class(spec):
 
 
 def test_new_cluster_gets_both_and_keeps_them_without_a_restart():
-    explicit = statefulset(inputs(**EXPLICIT))["spec"]
-    assert built_for(Model(desired()), **INITIAL) == explicit
-    assert built_for(running(**EXPLICIT), **INITIAL) == explicit
+    world = Model(desired())
+    spec = built_for(world, **INITIAL)
+    assert (storage_class(spec), spec["template"]["spec"]["nodeSelector"]) == ("fast", {"pool": "db"})
+    assert built_for(world, **EXPLICIT) == spec
+    assert not world.actions(RestartPod)
 
 
 def test_existing_cluster_keeps_its_class_and_only_prefers_the_selected_hosts():
