@@ -161,7 +161,7 @@ def test_each_way_to_lose_an_account_is_reported_and_repaired(site: Site):
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_page_brings_an_account_along(site: Site):
     start_old_server(site)
-    site.follow(PAGE, "## Bring accounts along")
+    site.follow(PAGE, "### Bring accounts along")
     wait_caught_up(site.servers["db1"], site.servers["db2"])
     for name in ("db1", "db2"):
         connect(site.servers[name].port, user="crm", password="it's").close()

@@ -72,6 +72,7 @@ class Needs(NamedTuple):
     job: bool = False  # it runs as a Job
     fills: bool = False  # only its fill does
     undoes: bool = False  # it does only if it needs the archive
+    rejoins: bool = False  # status prints it, so it logs in with the resource's administrator by default
     restores_accounts: bool = False  # it logs in with the resource's administrator, and restores the chart's too
     client: bool = False  # its Job needs the server's client program
 
@@ -97,8 +98,8 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "replicas verify": Needs(job=True),
     "restore --into": Needs(archive=True, job=True, client=True),
     "source drain": Needs(),
-    "source rejoin --rebuild": Needs(node=True, job=True, client=True),
-    "source rejoin --rewind": Needs(node=True, job=True),
+    "source rejoin --rebuild": Needs(node=True, job=True, client=True, rejoins=True),
+    "source rejoin --rewind": Needs(node=True, job=True, rejoins=True),
     "source restore-accounts": Needs(spec=True, restores_accounts=True),
     "users": Needs(spec=True),
 }

@@ -202,6 +202,10 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
     if needs.undoes:
         with undo_login(kubectl, cluster):
             return run_here() if options.local else run_undo(jobs, words, run_here)
+    if needs.rejoins and not options.manifest:
+        with undo_login(kubectl, cluster):
+            code = None if options.local else jobs.run(parse(words), needs)
+            return run_here() if code is None else code
     if not options.local:
         if needs.fills and options.manifest:
             return print_candidate_manifest(cluster, jobs, words)
