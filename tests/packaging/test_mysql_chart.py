@@ -190,6 +190,11 @@ def test_my_cnf_may_size_the_buffer_pool(text: str) -> None:
     assert "innodb_buffer_pool" not in options(myCnf=text)
 
 
+@pytest.mark.parametrize(("volume", "size"), [("1Gi", "25M"), ("20Gi", "256M")])
+def test_binlog_files_are_small_enough_to_be_purged(volume: str, size: str) -> None:
+    assert f"\nmax_binlog_size = {size}\n" in options(storage={"size": volume})
+
+
 def test_additions_to_the_pod_keep_the_selector_and_the_spread() -> None:
     rule = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "cache"}}}
     required = "requiredDuringSchedulingIgnoredDuringExecution"

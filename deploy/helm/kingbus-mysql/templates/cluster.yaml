@@ -1,11 +1,3 @@
-{{/* The size of binlogs that a server keeps: a tenth of its volume. */}}
-{{- define "mysql.binlogSize" -}}
-{{- $size := .Values.storage.size }}
-{{- $unit := regexFind "[A-Za-z]+$" $size }}
-{{- $mebibytes := dict "Mi" 1 "Gi" 1024 "Ti" 1048576 "M" 0.95 "G" 953 "T" 953674 }}
-{{- divf (mulf (trimSuffix $unit $size) (get $mebibytes $unit)) 10 | int | max 1 }}Mi
-{{- end -}}
-
 {{- define "mysql.defaultClusterSpec" -}}
 {{- $secrets := include "mysql.secrets" . | fromYaml }}
 {{- $root := dict "name" $secrets.root "username" "root" "passwordKey" "password" }}
@@ -24,7 +16,7 @@ source:
     hostDownAfter: 2.5s
     {{- end }}
     rejoin: Rewind
-    purgeBinlogs: {{ include "mysql.binlogSize" . }}
+    purgeBinlogs: {{ div (include "mysql.mebibytes" .Values.storage.size) 10 | max 1 }}Mi  # a tenth of the volume
     rollingUpdate:
       statefulSet: {{ include "mysql.name" . | quote }}
       templateDigest: {{ include "mysql.templateDigest" . | quote }}
