@@ -315,8 +315,8 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
         return
     if status is None:
         why = poll.error or _why_silent(poll, "it responds too slowly")
-        problem = f"cannot poll {source} with the admin account: {why}"
-        yield Message(problem, ". ", IF_ACCOUNTS_ARE_LOST) if poll.unknown_login else problem
+        failure = f"cannot poll {source} with the admin account: {why}"
+        yield Message(failure, ". ", IF_ACCOUNTS_ARE_LOST) if poll.unknown_login else failure
         return
     if status.is_drained:
         yield Message(f"{source} ", describe_drained(source))
