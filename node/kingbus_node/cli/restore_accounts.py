@@ -44,9 +44,9 @@ def restore_accounts(job: JobOptions, form: Format, fallback_file: Path | None, 
         result = accounts.restore_accounts(context, accounts.RestoreAccountsRequest(fallback_file, login_hosts))
         names = [str(server) for server in result.servers]
         done = Message(
-            f"Kingbus's accounts are in place on {', '.join(names)}. If a candidate has stopped replicating, ",
+            f"Kingbus's accounts are in place on {', '.join(names)}. Next, ",
             suggest("status"),
-            " shows how to rebuild it.",
+            " shows whether a fenced source needs a restart, or a candidate a rebuild.",
         )
         lines: list[Text] = [*([] if job.dry_run else [done]), *result.work_left]
         fields = {"servers": names, "work_left": [str(line) for line in result.work_left]}

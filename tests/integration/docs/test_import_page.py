@@ -131,6 +131,10 @@ def test_accounts_are_restored_after_a_restart_with_the_administrator_of_the_dum
     command = f"{RESTORE} --defaults-file dba.cnf"
     assert "--fallback-defaults-file FILE" in site.type(f"! {command}")
     site.type(f"{command} --fallback-defaults-file old-db.cnf")
+    if source.flavor is Flavor.MYSQL:  # the repair has lifted super_read_only, which the leader cannot tell from a DBA
+        wait_for_status(site, "outside Kingbus: undo that, or restart it")
+        restart(source)
+        wait_until(lambda: source.sql("SELECT @@read_only") == [(0,)], 120, "the source to be opened")
     finish_repair(site)
 
 
