@@ -588,9 +588,8 @@ spec:
                             minLength: 1
                             maxLength: 253
                           templateDigest:
-                            description: Any text that you change together with the StatefulSet's pod template. The operator
-                              does not read it. It gives this resource a new generation, so that tools such as Helm wait for
-                              the update.
+                            description: The update waits until the StatefulSet's pod template has the label kingbus.io/template
+                              with this value. If you change both with the template, tools such as Helm wait for the update.
                             type: string
                             maxLength: 64
                         required:

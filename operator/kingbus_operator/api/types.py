@@ -387,8 +387,8 @@ class RollingUpdate(Model):
     template_digest: str | None = Field(
         default=None,
         max_length=64,
-        description="Any text that you change together with the StatefulSet's pod template. The operator does not read "
-        "it. It gives this resource a new generation, so that tools such as Helm wait for the update.",
+        description="The update waits until the StatefulSet's pod template has the label kingbus.io/template with this "
+        "value. If you change both with the template, tools such as Helm wait for the update.",
     )
 
 

@@ -147,6 +147,7 @@ class ServerSetView:
     is_observed: bool  # whether its controller has seen its current spec
     pods: tuple[ServerSetPodView, ...]
     missing_pods: tuple[str, ...] = ()
+    template_digest: str | None = None  # the label kingbus.io/template of its pod template
 
 
 @dataclass(frozen=True, slots=True)

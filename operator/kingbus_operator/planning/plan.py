@@ -293,7 +293,7 @@ def _update_servers(
         return ServerUpdate()
     leader = None if view is None else view.node
     cluster = ClusterState(leader, takes_writes(desired, observed, leader), are_nodes_settled)
-    return plan_server_update(update.stateful_set, observed.server_set, cluster)
+    return plan_server_update(update, observed.server_set, cluster)
 
 
 def _is_outdated(observed: Observed, inputs: Inputs) -> bool:

@@ -19,6 +19,7 @@ from typing import Final
 
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import suggest
+from kingbus_operator.api.types import RollingUpdate
 from kingbus_operator.planning.actions import RestartPod
 from kingbus_operator.planning.observed import NodeView, ServerSetPodView, ServerSetView, ServerView
 
@@ -58,8 +59,12 @@ class _Server:
         return self.report is not None and self.report.role == "source"
 
 
-def plan_server_update(name: str, found: ServerSetView | None, cluster: ClusterState) -> ServerUpdate:
-    """Return the next step for the StatefulSet `name`. `found` is None if it does not exist."""
+def plan_server_update(wanted: RollingUpdate, found: ServerSetView | None, cluster: ClusterState) -> ServerUpdate:
+    """Return the next step for the StatefulSet that the spec names. `found` is None if it does not exist."""
+    name = wanted.stateful_set
+    if found is not None and wanted.template_digest not in (None, found.template_digest):
+        # The two objects are applied one after the other. The old template's failure must not count for the new spec.
+        return ServerUpdate(f"waiting for StatefulSet {name} to have the template {wanted.template_digest}")
     if found is None or not found.updates_on_delete:
         return ServerUpdate(problems=(_unusable_statefulset(name, exists=found is not None),))
     if not found.is_observed:

@@ -11,6 +11,7 @@ from kingbus_operator.planning.observed import ServerSetPodView, ServerSetView, 
 from kingbus_operator.shell import pod_status
 
 _REVISION_LABEL: Final = "controller-revision-hash"
+_DIGEST_LABEL: Final = "kingbus.io/template"
 _DEFAULT_CONTAINER: Final = "kubectl.kubernetes.io/default-container"
 _MAX_PODS: Final = 64  # a tenant chooses the StatefulSet, and all clusters share the operator
 
@@ -39,12 +40,14 @@ def server_set_view(statefulset: Json, pod_bodies: list[Json], now: datetime) ->
         if any(dig(owner, "uid") == uid for owner in dig_list(body, "metadata", "ownerReferences"))
     ]
     name = dig(statefulset, "metadata", "name")
+    digest = dig(statefulset, "spec", "template", "metadata", "labels", _DIGEST_LABEL)
     present = {pod.ordinal for pod in pods}
     return ServerSetView(
         updates_on_delete=dig(statefulset, "spec", "updateStrategy", "type") == "OnDelete",
         is_observed=dig(statefulset, "status", "observedGeneration") == dig(statefulset, "metadata", "generation"),
         pods=tuple(sorted(pods, key=lambda pod: pod.ordinal)),
         missing_pods=tuple(f"{name}-{ordinal}" for ordinal in wanted if ordinal not in present),
+        template_digest=None if digest is None else str(digest),
     )
 
 

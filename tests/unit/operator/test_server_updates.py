@@ -31,7 +31,7 @@ class Database(FailoverCluster):
     def __init__(self, source):
         super().__init__()
         self.world.endpoints = (address(source),)
-        self.name_statefulset(digest="old")
+        self.name_statefulset(digest=None)
         self.world.settle()
         self.statefulset = {
             "metadata": {"name": "db", "uid": "set", "generation": 2},
@@ -121,9 +121,14 @@ def test_replicas_are_restarted_one_at_a_time_and_the_source_last(source, expect
     assert (order, database.rollout()) == (expected, [])
 
 
-def test_new_template_digest_changes_nothing_for_the_nodes(database):
-    database.name_statefulset(digest="new")
-    assert database.plan().actions == (RestartPod("db-1", "old-1", "its template is outdated (3 to go)"),)
+def test_spec_that_arrives_before_its_template_waits_for_it_and_changes_nothing_for_the_nodes(database):
+    database.set_pod(1, "new", CRASHING)
+    database.name_statefulset(digest="corrected")
+    assert (database.plan().actions, database.rollout()) == ((), [("Reconciling", "UpdatingServers")])
+
+    database.statefulset["spec"]["template"] = {"metadata": {"labels": {"kingbus.io/template": "corrected"}}}
+    database.statefulset["status"]["updateRevision"] = "corrected"
+    assert [(type(action), action.pod) for action in database.plan().actions] == [(RestartPod, "db-1")]
 
 
 @pytest.mark.parametrize(
