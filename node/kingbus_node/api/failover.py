@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Literal
 
@@ -205,7 +205,7 @@ class AutomaticRejoin:
     reason: Text = ""
     advice: Text = ""
     failures: int = 0
-    was_unlisted: bool = False
+    was_unlisted: bool = field(default=False, metadata={"sparse": True})
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,6 @@ SETTINGS = {"endpoints": [A], "tls": {"mode": "preferred"}, "stopped": False, "a
 FIRST_SOURCE = {"flavor": "mysql", "version": "8.4.3", "identity": "uuid:a", "server_id": 1, "server_uuid": "a"}
 FIRST_SOURCE |= {"checksum": "CRC32", "row_metadata": "MINIMAL", "since_file": 4}
 FAILOVER = {"number": 1, "time": 9, "former": A, "to": B, "reason": "down", "automatic": True, "protected": False}
-REJOIN = {"state": "failed", "promotion": 1, "time": 9, "reason": "r"}
 SAVED = {"id": "5f0c3a9e41b7", "server": A, "promotion": 1, "time": 9, "transactions": 1, "gtids": "0-1-7"}
 STORED: list[tuple[str, str, Json]] = [
     ("cluster_uuid", "cluster_uuid", "028aba47"),
@@ -75,7 +74,7 @@ STORED: list[tuple[str, str, Json]] = [
     (
         "rejoins",
         "rejoins",
-        {A: REJOIN | {"advice": "", "failures": 2, "was_unlisted": True}},
+        {A: {"state": "failed", "promotion": 1, "time": 9, "reason": "r", "advice": "", "failures": 2}},
     ),
     ("read_route", "read_route", {"term": 7, "servers": {B: ["uuid:b", 1000, "192.0.2.2"]}}),
     ("released_term", "released_term", 7),
