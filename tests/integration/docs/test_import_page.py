@@ -122,7 +122,7 @@ def test_accounts_are_restored_after_a_restart_with_the_administrator_of_the_dum
     if source.flavor is Flavor.MARIADB:
         wait_caught_up(source, candidate)
     else:
-        wait_until(lambda: "error 1146" in site.type("kingbus source primary"), 120, "db2 to stop replicating")
+        wait_until(lambda: "error 1146" in site.type("kingbus source primary || true"), 120, "db2 to stop replicating")
     restart(source, candidate)
     wait_for_status(site, rf"refuses Kingbus's admin account.*`{RESTORE}`")
 
