@@ -49,6 +49,7 @@ def test_chart_keeps_every_commit(operator_upgrade: OperatorUpgrade, database: D
             pause = with_one_switchover(database, upgrade)
             with capsys.disabled():
                 print(f"\n{upgrade.__name__}: writes paused for at most {pause:.1f} s")
+        use_plugin_without_a_login(database)
         stop_replica(database)
         drain_source(database)
         scale_out(database)
@@ -153,6 +154,11 @@ def scrape(database: Database, pod: str) -> str:
     return database.kubectl(
         "get", "--raw", f"/api/v1/namespaces/{database.stage.namespace}/pods/{pod}:9104/proxy/metrics"
     )
+
+
+def use_plugin_without_a_login(database: Database) -> None:
+    assert "Logging in as root" in database.shell.run("kubectl kingbus passwords rotate --all --dry-run 2>&1")
+    assert "shutdown hook" not in database.shell.run("kubectl kingbus source primary 2>&1")
 
 
 def stop_replica(database: Database) -> None:

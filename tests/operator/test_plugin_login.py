@@ -1,4 +1,4 @@
-"""An undo of ``kubectl kingbus`` takes its login from the Secret that the BinlogCluster names."""
+"""``kubectl kingbus`` takes its login from the Secret that the BinlogCluster names."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from support.kube.binaries import kubernetes
 from support.kube.control_plane import kubeconfig
 
 from kingbus_node.cli.kubectl.cluster import Cluster
-from kingbus_node.cli.kubectl.undo import undo_login
+from kingbus_node.cli.kubectl.secret_login import login_from_secret
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
@@ -27,24 +27,27 @@ def cluster(labels: dict[str, str]) -> Cluster:
     return Cluster(**dict.fromkeys(Cluster._fields) | {"resource": resource})
 
 
-def test_undo_logs_in_as_the_administrator_of_the_resource(namespace: Namespace, tmp_path: Path, monkeypatch) -> None:
+def test_plugin_logs_in_as_the_administrator_of_the_resource(namespace: Namespace, tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "kubeconfig").write_text(kubeconfig(namespace.plane.admin))
     program = [str(kubernetes() / "kubectl"), f"--kubeconfig={tmp_path}/kubeconfig", f"--namespace={namespace.name}"]
     kubectl = Kubectl([*program, f"--cache-dir={tmp_path}/cache"])
     monkeypatch.setenv("HOME", str(tmp_path))
-    with undo_login(kubectl, cluster(CHART)), pytest.raises(OperationError, match=r"Secret root.*--defaults-file"):
+    with (
+        login_from_secret(kubectl, cluster(CHART)),
+        pytest.raises(OperationError, match=r"Secret root.*--defaults-file"),
+    ):
         Login.read(None)
 
     kubectl.run("create", "secret", "generic", "root", "--from-literal=word=s3 cret\n")
     kubectl.run("create", "secret", "generic", "tls", "--from-literal=ca=authority")
-    with undo_login(kubectl, cluster({})):
+    with login_from_secret(kubectl, cluster({})):
         login = Login.read(None)
         assert (login.user, login.password, login.tls.mode) == ("root", b"s3 cret", "verify-ca")
         assert login.tls.ca.read_text() == "authority"
 
     own = tmp_path / ".my.cnf"
     own.write_text("[client]\nuser=dba\npassword=own")
-    with undo_login(kubectl, cluster({})):
+    with login_from_secret(kubectl, cluster({})):
         assert Login.read(None).user == "dba"
-    with undo_login(kubectl, cluster(CHART)):
+    with login_from_secret(kubectl, cluster(CHART)):
         assert (Login.read(None).user, Login.read(own).user) == ("root", "dba")

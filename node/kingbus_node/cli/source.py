@@ -30,7 +30,7 @@ from kingbus_node.cli.status import (
     retention_rows,
 )
 from kingbus_node.cli.typed import spelling
-from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
+from kingbus_node.jobs.changes.shutdown_hook import HAS_SHUTDOWN_HOOK, shutdown_hook_advice
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -239,7 +239,7 @@ def show_primary(client: AdminClient, form: Format) -> None:
     """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
-    if primary.managed and form == "table":
+    if primary.managed and form == "table" and not HAS_SHUTDOWN_HOOK.get():
         click.echo(f"Note: {printable(shutdown_hook_advice(on_kubernetes=spelling().is_plugin))}", err=True)
 
 

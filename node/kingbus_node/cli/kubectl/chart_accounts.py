@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
@@ -16,16 +15,13 @@ _KEEP_JOB: Final = 86400  # seconds after its end
 
 def run_restore_accounts(kubectl: Kubectl, cluster: Cluster, words: list[str], run_here: Callable[[], int]) -> int:
     """Run the command, which `run_here` takes from `words`, and return its exit code. Raises KubectlError."""
-    with needs_node_extra():
-        from kingbus_node.cli.kubectl.secret_login import login_from_secret
     typed = parse(words).values
     if cluster.is_database_chart and "defaults_file" not in typed:  # the login is root's, from its Secret
         words += [f"--login-host={host}" for host in _ROOT_HOSTS]
     repeats_job = cluster.is_database_chart and not typed.get("dry_run")
     if repeats_job:
         print_error("After the repair, a Job creates the accounts of the chart's values again.")
-    with login_from_secret(kubectl, cluster):
-        code = run_here()
+    code = run_here()
     if repeats_job and code == 0:
         _repeat_application_job(kubectl, cluster.name)
     return code

@@ -72,8 +72,8 @@ class Needs(NamedTuple):
     job: bool = False  # it runs as a Job
     fills: bool = False  # only its fill does
     undoes: bool = False  # it does only if it needs the archive
-    rejoins: bool = False  # status prints it, so it logs in with the resource's administrator by default
-    restores_accounts: bool = False  # it logs in with the resource's administrator, and restores the chart's too
+    as_administrator: bool = False  # it logs in with the resource's administrator by default
+    restores_accounts: bool = False  # it also restores those of the database chart
     client: bool = False  # its Job needs the server's client program
 
 
@@ -87,20 +87,20 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "backup verify": Needs(archive=True, job=True, client=True),
     "binlogs search --from-archive": Needs(archive=True, job=True),
     "binlogs search --column": Needs(),
-    "binlogs undo": Needs(undoes=True),
+    "binlogs undo": Needs(undoes=True, as_administrator=True),
     "candidates add": Needs(spec=True, node=True, fills=True),
     "candidates retire": Needs(spec=True),
     "candidates tune": Needs(),
-    "candidates verify": Needs(job=True),
-    "failover": Needs(spec=True),
-    "passwords": Needs(spec=True),
+    "candidates verify": Needs(job=True, as_administrator=True),
+    "failover": Needs(spec=True, as_administrator=True),
+    "passwords": Needs(spec=True, as_administrator=True),
     "replicas add": Needs(node=True, job=True, client=True),
     "replicas verify": Needs(job=True),
     "restore --into": Needs(archive=True, job=True, client=True),
     "source drain": Needs(),
-    "source rejoin --rebuild": Needs(node=True, job=True, client=True, rejoins=True),
-    "source rejoin --rewind": Needs(node=True, job=True, rejoins=True),
-    "source restore-accounts": Needs(spec=True, restores_accounts=True),
+    "source rejoin --rebuild": Needs(node=True, job=True, client=True, as_administrator=True),
+    "source rejoin --rewind": Needs(node=True, job=True, as_administrator=True),
+    "source restore-accounts": Needs(spec=True, restores_accounts=True, as_administrator=True),
     "users": Needs(spec=True),
 }
 """A row is for a group, a command, or a command with one of its flags. The first that fits counts."""

@@ -15,6 +15,7 @@ from click.shell_completion import ShellComplete
 
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.aliases import resolve_alias
+from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
 from kingbus_node.cli.kubectl.chart_accounts import run_restore_accounts
@@ -25,9 +26,10 @@ from kingbus_node.cli.kubectl.fill import delegate_fill
 from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_routes
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
-from kingbus_node.cli.kubectl.undo import run_undo, undo_login
+from kingbus_node.cli.kubectl.undo import run_undo
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.typed import TYPED
+from kingbus_node.jobs.changes.shutdown_hook import HAS_SHUTDOWN_HOOK
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import FOR_PLUGIN, PLUGIN, suggest
@@ -150,6 +152,7 @@ def _run_on_pods(kubectl: Kubectl, options: argparse.Namespace, words: list[str]
     """Print the logs of the chosen pods, or run a command against each of them until it fails."""
     if options.pod in (None, "leader"):
         cluster = find_cluster(kubectl, options.cluster)
+        HAS_SHUTDOWN_HOOK.set(cluster.is_database_chart)
         health = cluster.health
         pods = _choose_pods(cluster, words[0], wants_leader=options.pod == "leader")
     else:
@@ -187,8 +190,20 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
         return None
     cluster = find_cluster(kubectl, options.cluster)
     refuse_change_of_servers(cluster, words)
+    if not needs.as_administrator or options.manifest:
+        return _run_in_cluster(kubectl, cluster, options, needs, words)
+    with needs_node_extra():
+        from kingbus_node.cli.kubectl.secret_login import login_from_secret
+    with login_from_secret(kubectl, cluster):
+        return _run_in_cluster(kubectl, cluster, options, needs, words)
+
+
+def _run_in_cluster(
+    kubectl: Kubectl, cluster: Cluster, options: argparse.Namespace, needs: Needs, words: list[str]
+) -> int | None:
+    """Run a command of the table on this machine, in a pod or as a Job. The result is that of `_run_row`."""
     pod = cluster.leader if options.pod == "leader" else options.pod
-    if needs.node and "--node" not in given:
+    if needs.node and "--node" not in _option_names(words):
         words.append(f"--node={cluster.service}")
 
     def run_here() -> int:
@@ -200,12 +215,7 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
         return run_restore_accounts(kubectl, cluster, words, run_here)
     jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
     if needs.undoes:
-        with undo_login(kubectl, cluster):
-            return run_here() if options.local else run_undo(jobs, words, run_here)
-    if needs.rejoins and not options.manifest:
-        with undo_login(kubectl, cluster):
-            code = None if options.local else jobs.run(parse(words), needs)
-            return run_here() if code is None else code
+        return run_here() if options.local else run_undo(jobs, words, run_here)
     if not options.local:
         if needs.fills and options.manifest:
             return print_candidate_manifest(cluster, jobs, words)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 import click
@@ -11,22 +10,13 @@ import click
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import LOCATION
 from kingbus_node.cli.kubectl.arguments import parse
-from kingbus_node.cli.kubectl.cluster import Cluster, print_error
+from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.commands import Needs
 from kingbus_node.cli.kubectl.long_jobs import LongJobs
-from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 
 
 class _NoArchiveError(Exception):
     """The command has asked for archive settings, which this machine lacks. It has changed nothing yet."""
-
-
-def undo_login(kubectl: Kubectl, cluster: Cluster) -> AbstractContextManager[None]:
-    """Give an undo the cluster's own login by default, so that it works as ``binlogs search`` prints it."""
-    with needs_node_extra():
-        from kingbus_node.cli.kubectl.secret_login import login_from_secret
-
-    return login_from_secret(kubectl, cluster)
 
 
 def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) -> int:

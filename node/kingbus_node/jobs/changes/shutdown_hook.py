@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+from typing import Final
+
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
+
+HAS_SHUTDOWN_HOOK: Final = ContextVar("has_shutdown_hook", default=False)
+"""Whether the servers are known to have it. ``kubectl kingbus`` sets this for a release of the database chart."""
 
 
 def shutdown_hook_advice(*, on_kubernetes: bool) -> Message:

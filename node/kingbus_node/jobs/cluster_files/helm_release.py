@@ -55,7 +55,8 @@ class HelmRelease:
             return f"set these values where you keep them: {', '.join(_assignments(values))}"
         options = (word for assignment in _assignments(values) for word in ("--set-json", assignment))
         words = self.name, f"deploy/helm/{_DATABASE_CHART}", "--namespace", self.namespace, "--reuse-values", *options
-        return f"run `helm upgrade {shell_words(*words)}`, with the place of your chart if that differs"
+        command = f"helm upgrade {shell_words(*words)}"
+        return f"run `{command}`, with the place of your chart if that differs, and put the same into your values file"
 
     def set_fields(self, fields: Mapping[str, object]) -> str:
         """Return the instruction to set fields of the spec, which are given by their dotted paths."""
