@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
@@ -30,6 +31,7 @@ from kingbus_node.util.suggestions import suggest
 @click.option("--yes", is_flag=True, help="Do not ask before other accounts stop working.")
 @click.option("--dry-run", is_flag=True, help="Print the SQL, but change nothing.")
 @output_option
+@with_client
 @with_job
 def restore_accounts(job: JobOptions, form: Format, fallback_file: Path | None, login_hosts: tuple[str, ...]) -> None:
     """Restore Kingbus's accounts on the source and the candidates, for example after loading a dump of all databases.
@@ -46,7 +48,7 @@ def restore_accounts(job: JobOptions, form: Format, fallback_file: Path | None, 
         done = Message(
             f"Kingbus's accounts are in place on {', '.join(names)}. Next, ",
             suggest("status"),
-            " shows whether a fenced source needs a restart, or a candidate a rebuild.",
+            " shows what is left to do, such as the rebuild of a candidate.",
         )
         lines: list[Text] = [*([] if job.dry_run else [done]), *result.work_left]
         fields = {"servers": names, "work_left": [str(line) for line in result.work_left]}

@@ -114,7 +114,8 @@ def test_status_names_the_accounts_that_a_dump_has_removed_and_its_command_resto
     finish_repair(site)
 
 
-@pytest.mark.parametrize("release", [MYSQL, pytest.param(MARIADB, marks=LONG), pytest.param("mysql-8.0", marks=LONG)])
+@LONG
+@pytest.mark.parametrize("release", [MYSQL, MARIADB, "mysql-8.0"])
 def test_accounts_are_restored_after_a_restart_with_the_administrator_of_the_dump(site: Site):
     source, candidate = site.servers["db1"], site.servers["db2"]
     start_old_server(site, *administrator("dba", "theirs"))
@@ -131,10 +132,7 @@ def test_accounts_are_restored_after_a_restart_with_the_administrator_of_the_dum
     command = f"{RESTORE} --defaults-file dba.cnf"
     assert "--fallback-defaults-file FILE" in site.type(f"! {command}")
     site.type(f"{command} --fallback-defaults-file old-db.cnf")
-    if source.flavor is Flavor.MYSQL:  # the repair has lifted super_read_only, which the leader cannot tell from a DBA
-        wait_for_status(site, "outside Kingbus: undo that, or restart it")
-        restart(source)
-        wait_until(lambda: source.sql("SELECT @@read_only") == [(0,)], 120, "the source to be opened")
+    wait_until(lambda: source.sql("SELECT @@read_only") == [(0,)], 120, "the source to be opened")
     finish_repair(site)
 
 

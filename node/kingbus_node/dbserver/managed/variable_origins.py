@@ -34,18 +34,18 @@ class OriginReader:
         origins = self._origins
         mode = [variables[name] for name in MODE_VARIABLES]
         if origins is None or boot != self._boot:
-            origins = _read_origins(server)
+            origins = read_origins(server)
         elif mode != self._mode:
             origins = replace(origins, mode_changed=True)
         elif variables["offline_mode"] == "ON" and not origins.mode_changed:
-            origins = _read_origins(server)  # it may have been opened, written to and fenced again between two polls
+            origins = read_origins(server)  # it may have been opened, written to and fenced again between two polls
         self._origins = origins
         self._boot = boot
         self._mode = mode
         return origins
 
 
-def _read_origins(server: Queries) -> Origins:
+def read_origins(server: Queries) -> Origins:
     rows = server.query(
         "SELECT VARIABLE_NAME, VARIABLE_SOURCE FROM performance_schema.variables_info "
         "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE')"

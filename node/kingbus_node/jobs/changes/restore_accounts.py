@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.connection import AdminError
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.dba.credentials import allowing_hashes
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -23,10 +24,12 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only, without_super_read_only
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.access import read_access
 from kingbus_node.dbserver.facts.credentials import read_credentials
 from kingbus_node.dbserver.facts.stored_accounts import SOCKET_PLUGINS, is_stored, read_unstored_accounts
 from kingbus_node.dbserver.managed.base import node_passwords
 from kingbus_node.dbserver.managed.lost_accounts import read_lost_accounts
+from kingbus_node.dbserver.managed.variable_origins import read_origins
 from kingbus_node.jobs.changes.node_accounts import set_up_node_accounts
 from kingbus_node.jobs.changes.prepare.accounts import check_may_grant
 from kingbus_node.jobs.changes.prepare.sessions import naming
@@ -35,8 +38,13 @@ from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import mention
+from kingbus_node.util.waiting import polling
 from kingbus_node.wire.auth import Plugin, native_hash
 
+_LEADER_WAIT: Final = 60.0  # seconds. The leader tries a refused login only now and then
+_OPENING_WAIT: Final = 5.0  # seconds in which it opens a source by itself, if that was drained before its restart
+_POLL_INTERVAL: Final = 0.5
+_DRAIN_TIMEOUT: Final = 90.0
 _USE_FALLBACK: Final = (
     "Put the user and password of an administrator from the dump into the [client] group of a file, and run this "
     "command again with --fallback-defaults-file FILE"
@@ -91,7 +99,43 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
         for repair in repairs:
             with naming(repair.session.address):
                 repair.run()
+        if not context.dry_run:
+            _open_source(context, [str(repair.session.address) for repair in repairs if repair.has_started_fenced])
         return RestoreAccountsResult([repair.session.address for repair in repairs], work_left)
+
+
+def _open_source(context: JobContext, started_fenced: Sequence[str]) -> None:
+    """Have the leader open the source, if it is among the servers that were fenced only because they had restarted.
+
+    The repair has lifted super_read_only, so the leader takes that fence for an administrator's and leaves it. The end
+    of a drain tells it that the fence is its own.
+    """
+    if not started_fenced:
+        return
+    context.observer.step("Wait for the leader to log in to the source")
+    fenced_since = None
+    for waited in polling(_LEADER_WAIT, _POLL_INTERVAL, context.observer.check_interrupt):
+        try:
+            primary = context.client.primary()
+        except AdminError:
+            continue
+        if primary.open or primary.server not in started_fenced:
+            return
+        if primary.open is None:
+            continue
+        fenced_since = waited if fenced_since is None else fenced_since
+        if waited - fenced_since >= _OPENING_WAIT:
+            context.observer.step(f"Let the cluster open the source {primary.server}")
+            context.client.drain(primary.server, _DRAIN_TIMEOUT)
+            context.client.drain(primary.server, _DRAIN_TIMEOUT, undo=True)
+            return
+
+
+def _has_started_fenced(session: DbaSession) -> bool:
+    """Return whether a MySQL is fenced, and nobody has changed its access mode since it started."""
+    if not session.dialect.has_set_persist or not read_access(session).is_fenced:
+        return False
+    return not read_origins(session).mode_changed
 
 
 def _log_in(context: JobContext, address: Address, fallback: Login | None) -> DbaSession:
@@ -118,6 +162,7 @@ class _Repair:
     """The repair of one server. Creating it changes nothing. Methods raise OperationError and ServerError.
 
     :ivar ending_accounts: the other accounts that stop working when the grant tables take effect
+    :ivar has_started_fenced: see `_has_started_fenced`
     """
 
     def __init__(self, session: DbaSession, settings: SourceSettings, dba: Login, dba_hosts: Sequence[str]) -> None:
@@ -125,6 +170,7 @@ class _Repair:
         self._settings = settings
         self._dba = dba
         check_may_grant(session, session.dialect.admin_privileges)
+        self.has_started_fenced = _has_started_fenced(session)
         hosts = dba_hosts or [session.value("SELECT CURRENT_USER()").rpartition("@")[2]]
         is_refused = session.login is not dba
         self._lost_hosts = [
