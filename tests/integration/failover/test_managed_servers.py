@@ -67,7 +67,7 @@ def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
 def test_super_admits_reader_to_fenced_mariadb_only_before_11(pool, tmp_path, release, admitted):
     server = pool.server(release)
-    server.sql(*accounts(server.binaries), "CREATE USER reader@'%'", "GRANT SUPER ON *.* TO reader@'%'")
+    server.sql(*accounts(server.binaries), "CREATE USER reader", "GRANT REPLICATION SLAVE, SUPER ON *.* TO reader")
     endpoint = Address("127.0.0.1", server.port)
     failover = Failover(admin_user_file=tmp_path / "unused")
     with managed(server, tmp_path) as admin:
