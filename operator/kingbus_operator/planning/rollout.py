@@ -5,7 +5,7 @@ has not finished while applications cannot write. At most one of the two is True
 
 Stalled makes those tools give up at once, and perhaps roll back. But most obstacles pass by themselves: a volume is
 provisioned, an autoscaler adds a host, a controller creates a Secret, a server starts. So an obstacle stalls the
-rollout only after `PROGRESS_DEADLINE`, unless it is known to last until somebody acts.
+rollout only after `PROGRESS_DEADLINE`, unless it is known to last until an administrator acts.
 """
 
 from __future__ import annotations

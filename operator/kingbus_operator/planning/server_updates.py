@@ -22,16 +22,15 @@ from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import RollingUpdate
 from kingbus_operator.planning.actions import RestartPod
 from kingbus_operator.planning.observed import NodeView, ServerSetPodView, ServerSetView, ServerView
+from kingbus_operator.planning.steps import UNREADY_TIMEOUT
 
 MIN_READY_SECONDS: Final = 10.0
 """How long a pod must have been ready, so that the leader's report is about this pod, and not about its predecessor."""
-UNREADY_TIMEOUT: Final = 60.0
-"""Seconds after which a pod that serves nobody is not expected to recover by itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerUpdate:
-    """What the servers' pods wait for or do next; None once all are updated and ready."""
+    """The next step of an update of the servers. `progress` is None once all pods are updated and ready."""
 
     progress: Text | None = None
     restart: RestartPod | None = None
@@ -98,8 +97,8 @@ def _next_step(
 
 def _restart_order(server: _Server) -> tuple[bool, bool, bool, int]:
     """Sort the source last. The replicas that the cluster misses least come first."""
-    can_be_promoted = server.report is not None and _why_not_successor(server.report) is None
-    return server.is_source, server.pod.ready, can_be_promoted, -server.pod.ordinal
+    is_successor = server.report is not None and _is_successor(server.report)
+    return server.is_source, server.pod.ready, is_successor, -server.pod.ordinal
 
 
 def _restart(server: _Server, reason: str) -> tuple[Text, RestartPod]:
@@ -159,18 +158,16 @@ def _why_not_proven(server: _Server) -> Text | None:
 
 def _why_no_successor(updated: list[_Server]) -> Text | None:
     reports = [server.report for server in updated if server.report is not None]
-    if any(_why_not_successor(report) is None for report in reports):
+    if any(map(_is_successor, reports)):
         return None
     if manual := [report.server for report in reports if report.manual_only]:
         return Message("every candidate is manual-only. To go on, run ", suggest("source promote", manual[0]))
     return "it is the source, and no candidate can replace it"
 
 
-def _why_not_successor(report: ServerView) -> Text | None:
-    """Return why the source would not hand over to this server now, or None."""
-    if report.reads_only or report.manual_only:
-        return "is never promoted automatically"
-    return _why_not_caught_up(report)
+def _is_successor(report: ServerView) -> bool:
+    """Return whether the source could hand over to this server now."""
+    return not (report.reads_only or report.manual_only) and _why_not_caught_up(report) is None
 
 
 def _why_not_caught_up(report: ServerView) -> Text | None:

@@ -46,7 +46,9 @@ from kingbus_operator.planning.volume_ownership import (
 )
 
 UNREADY_TIMEOUT = 60.0
-"""Seconds after which an unready pod with an outdated template is restarted, even without a leader."""
+"""Seconds after which an unready pod with an outdated template is restarted, even without a leader. It also
+applies to the pods of `server_updates`.
+"""
 
 
 def due_steps(

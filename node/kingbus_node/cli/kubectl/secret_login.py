@@ -49,7 +49,7 @@ def _find_account(spec: Document) -> Document | None:
 
 
 def _read_login(secrets: Secrets, reference: Document, spec: Document, ca_file: Path) -> Login:
-    """Raises OperationError."""
+    """Read the account and the servers' CA from their Secrets. Raises OperationError."""
     name = reference["name"]
     user = reference.get("username") or _read(secrets, name, reference.get("usernameKey", "username")).decode().strip()
     password = _read(secrets, name, reference.get("passwordKey", "password")).rstrip(b"\r\n")

@@ -71,7 +71,8 @@ def _read_privileges(server: Queries, user: str) -> tuple[dict[str, set[str]], d
         stored[str(grantee)].add(str(privilege))
     in_effect: dict[str, set[str]] = {str(grantee): set() for grantee, _ in effective}
     for grantee, privilege in effective:
-        if privilege in _COLUMNS or (has_dynamic and "_" in str(privilege)):
+        is_dynamic = has_dynamic and "_" in str(privilege)  # no static privilege has an underscore in its name
+        if privilege in _COLUMNS or is_dynamic:
             in_effect[str(grantee)].add(str(privilege))
     return in_effect, stored
 

@@ -26,7 +26,7 @@ IF_ACCOUNTS_ARE_LOST: Final = Message(
 
 
 class VisibleAccounts(Enum):
-    """What the admin account can see of the grant tables. Earlier releases granted it no SELECT on them."""
+    """The part of the grant tables that the admin account can see. Earlier releases granted it no SELECT on them."""
 
     NONE = auto()
     OWN = auto()  # only whether it is there itself
@@ -55,7 +55,7 @@ def read_lost_accounts(server: Queries, passwords: Mapping[str, bytes]) -> list[
 
 
 def read_lost_admin(server: Queries, admin: str) -> list[str]:
-    """Do what is possible of `read_lost_accounts` with `VisibleAccounts.OWN`."""
+    """Return the admin account if the grant tables lack it. This works with `VisibleAccounts.OWN`."""
     return [] if is_own_account_stored(server) else [admin]
 
 
