@@ -41,7 +41,7 @@ from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import UsersFileCheck, replication_user
-from kingbus_node.source.settings import first_endpoint, override_warnings
+from kingbus_node.source.settings import first_endpoint, is_standby, override_warnings
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -219,6 +219,7 @@ class NodeBackend:
             ),
             config=self.watcher.status(),
             placement=self._placement() if is_leader else None,
+            is_standby=is_standby(config, state.metadata),
         )
 
     def _placement(self) -> Placement:

@@ -34,7 +34,18 @@ logger = logging.getLogger(__name__)
 HOP: Final = "Kingbus-Forwarded-By"  # marks a request that a node makes for a client; holds the node's name
 
 _TIMEOUT: Final = 1.5  # per peer, so that a hung node does not block the others' responses
-_LEADER_FIELDS: Final = ("source", "members", "protected", "servers", "next_failover", "placement", "archive", "losing")
+_LEADER_FIELDS: Final = (
+    "source",
+    "members",
+    "protected",
+    "servers",
+    "next_failover",
+    "placement",
+    "archive",
+    "losing",
+    "standby",
+    "takeover",
+)
 """The status fields that are taken from the leader."""
 _MEMBER_FIELDS: Final = ("version", "config")
 """The fields of a member that are taken from its own status."""

@@ -13,6 +13,7 @@ from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import ReaderAtRisk, Replica
 from kingbus_node.api.source import Source
+from kingbus_node.api.standby import Standby, Takeover
 from kingbus_node.util.problems import Problem, Text
 
 
@@ -94,8 +95,8 @@ class QueryConnections:
 class Status:
     """The status of the cluster, as one node sees it.
 
-    ``source``, ``members``, ``protected``, ``servers``, ``next_failover``, ``placement``, ``archive`` and ``losing``
-    come from the leader. ``replicas`` and ``verdict`` are merged from all nodes.
+    ``source``, ``members``, ``protected``, ``servers``, ``next_failover``, ``placement``, ``standby``, ``archive``
+    and ``losing`` come from the leader. ``replicas`` and ``verdict`` are merged from all nodes.
     """
 
     node: str
@@ -144,6 +145,9 @@ class Status:
     config: ConfigStatus | None = None
     reason_parts: Sequence[ProblemParts] = ()
     placement: Placement | None = None
+    is_standby: bool = False
+    standby: Standby | None = None
+    takeover: Takeover | None = None
 
     def typed_reasons(self) -> list[Text | Problem]:
         """Return ``reasons``, with each one that the node has also sent in parts as a problem."""

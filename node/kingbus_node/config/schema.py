@@ -226,6 +226,25 @@ class Failover(_Section):
         return min(MAX_PATIENCE, (self.after + 0.5) / 2, self.host_down_after or MAX_PATIENCE)
 
 
+class StandbySettings(_Section):
+    """A source that belongs to someone else, and that the cluster only reads until it takes over.
+
+    The section is in use if it has ``endpoints``. A new cluster then starts as a standby. After that, the log records
+    whether it is one, and only a takeover or a hand-over changes that. The login's keys are those of `SourceSettings`.
+
+    ``take_over``: take over as soon as that source is read-only, and nothing else prevents it.
+    """
+
+    endpoints: Endpoints = ()
+    user: str = Field(default="", max_length=32)
+    user_file: FilePath | None = None
+    password_file: FilePath | None = None
+    public_key_file: FilePath | None = None
+    get_public_key: bool = False
+    tls: SourceTls = SourceTls()
+    take_over: bool = False
+
+
 class SourceSettings(_Section):
     """The connection to the source.
 
@@ -250,6 +269,7 @@ class SourceSettings(_Section):
     start: StartPosition = "earliest"
     retry: Retry = Retry()
     failover: Failover = Failover()
+    standby: StandbySettings = StandbySettings()
 
     @property
     def servers(self) -> tuple[Address, ...]:
@@ -259,6 +279,11 @@ class SourceSettings(_Section):
     def for_listed_servers(self) -> SourceSettings:
         """Return the settings for a login to one of `servers`, which may get the password if TLS proves its name."""
         return self.model_copy(update={"get_public_key": self.get_public_key or self.tls.mode == "verify-identity"})
+
+    def for_external_source(self) -> SourceSettings:
+        """Return the settings with which a standby reads its source: another login, no semi-sync and no failover."""
+        login = {name: value for name, value in self.standby if name != "take_over"}
+        return self.model_copy(update=login | {"semi_sync": False, "failover": Failover()}).for_listed_servers()
 
 
 class PlacementSettings(_Section):
@@ -391,6 +416,7 @@ def _conflicts(config: Config) -> Iterator[ConfigProblem]:
             "because the source sees the first and the replicas see the second",
         )
     yield from _source_conflicts(config.source)
+    yield from _standby_conflicts(config.source)
     yield from _start_conflicts(config.source)
     yield from _certificate_conflicts(config)
     yield from _storage_conflicts(config.storage)
@@ -435,6 +461,40 @@ def _source_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
         )
 
 
+def _standby_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
+    standby = source.standby
+    if not standby.endpoints:
+        if standby != StandbySettings():
+            yield ConfigProblem(
+                "source.standby.endpoints", "source.standby.endpoints: missing; expected the source of the standby"
+            )
+        return
+    if source.failover.mode == "off":
+        yield ConfigProblem(
+            "source.standby",
+            "source.standby is set, but source.failover.mode is off: expected manual or automatic, the mode that "
+            "applies after the takeover",
+        )
+    if shared := [str(endpoint) for endpoint in standby.endpoints if endpoint in source.servers]:
+        yield ConfigProblem(
+            "source.standby.endpoints",
+            f"source.standby.endpoints has {', '.join(shared)}, which is also one of the cluster's own servers: "
+            "expected only a source that Kingbus must not change",
+        )
+    if not standby.user and standby.user_file is None:
+        yield ConfigProblem(
+            "source.standby.user",
+            "source.standby.user: missing; expected the replication user's name at that source, or a file with it in "
+            "source.standby.user_file",
+        )
+    if standby.tls.mode.startswith("verify") and standby.tls.ca is None:
+        yield ConfigProblem(
+            "source.standby.tls.mode",
+            f"source.standby.tls.mode is {standby.tls.mode}: expected source.standby.tls.ca, the file of the CA to "
+            "verify against",
+        )
+
+
 def _start_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
     if source.flavor == "mariadb" and MYSQL_GTID_SET.fullmatch(source.start):
         yield ConfigProblem(
@@ -451,6 +511,7 @@ def _start_conflicts(source: SourceSettings) -> Iterator[ConfigProblem]:
 def _certificate_conflicts(config: Config) -> Iterator[ConfigProblem]:
     sections: dict[str, SourceTls | ServeTls | AdminTls | RaftTls] = {
         "source.tls": config.source.tls,
+        "source.standby.tls": config.source.standby.tls,
         "serve.tls": config.serve.tls,
         "admin.tls": config.admin.tls,
         "raft.tls": config.raft.tls,

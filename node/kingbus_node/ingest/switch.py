@@ -223,7 +223,7 @@ class SourceSwitcher:
         Applications are waiting, so there is no preflight. That only waits for a server to catch up, and gives better
         advice: the reader checks the same before it requests a dump. For `has_newest`, see `Switch`.
         """
-        wanted = settings.after_switch(self._config, self._log.state.metadata, {"endpoints": [str(endpoint)]})
+        wanted = settings.after_promotion(self._config, self._log.state.metadata, endpoint)
         self._switch(leader_term, settings.Switch(wanted, endpoint, is_promotion=True, has_newest=has_newest))
 
     def _switch(self, leader_term: LeaderTerm, switch: settings.Switch) -> None:

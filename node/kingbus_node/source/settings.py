@@ -8,6 +8,8 @@
 4. Only a node's own file decides which servers get the password; otherwise access to the admin API would reveal it. So
    the metadata can tighten ``tls.mode`` but not relax it. ``get_public_key`` and a matching certificate count only for
    endpoints in the file, because a CA may sign many names.
+5. A new cluster is a standby if the file has ``source.standby``. After that, only the metadata says whether it is one,
+   so that an old file cannot undo a takeover. A standby takes the address and the login of its source from the file.
 
 The functions are pure: a change returns the new value, which the caller proposes as a STATE entry.
 """
@@ -65,11 +67,26 @@ class Switch:
 
 def seed(config: Config) -> StoredSettings:
     """Return the source settings that a new cluster stores, taken from this node's configuration file."""
-    return _updated(StoredSettings(), config.source)
+    stored = _updated(StoredSettings(), config.source)
+    return as_standby(config, stored) if config.source.standby.endpoints else stored
+
+
+def as_standby(config: Config, stored: StoredSettings) -> StoredSettings:
+    """Return the stored settings of a standby. Their endpoints must not name one of the cluster's own servers."""
+    endpoints: Json = [str(endpoint) for endpoint in config.source.standby.endpoints]
+    return replace(stored, standby=True, configured={**stored.configured, "endpoints": endpoints})
+
+
+def is_standby(config: Config, metadata: Metadata) -> bool:
+    """Return whether the source belongs to someone else, so that the cluster only reads it."""
+    is_new = Metadata.settings.name not in metadata
+    return bool(config.source.standby.endpoints) if is_new else metadata.settings.standby
 
 
 def first_endpoint(config: Config, metadata: Metadata) -> Address:
     """Return the source's first endpoint according to the cluster metadata; this node's file may be outdated."""
+    if is_standby(config, metadata) and config.source.standby.endpoints:
+        return config.source.standby.endpoints[0]
     return _stored_settings(config, metadata).endpoints[0]
 
 
@@ -80,19 +97,35 @@ def effective_settings(config: Config, metadata: Metadata) -> SourceSettings:
     file, which allows that or verifies the server's identity.
     Raises ConfigError if the settings conflict with the rest of this node's configuration.
     """
+    if not is_standby(config, metadata):
+        return _own_settings(config, metadata)
+    if not config.source.standby.endpoints:
+        raise _standby_missing()
+    return _stored_settings(config, metadata).for_external_source()
+
+
+def _standby_missing() -> ConfigError:
+    advice = Message("Put it back, and remove it only after ", mention("source take-over"))
+    return ConfigError("source.standby", [Message("missing, although the cluster is a standby. ", advice)])
+
+
+def _own_settings(config: Config, metadata: Metadata) -> SourceSettings:
+    """Return the settings for a source that is the cluster's own, or in a standby, for the server that will be."""
     local = config.source
     stored = _stored_settings(config, metadata)
     mode = local.tls.mode if _is_laxer(stored, local) else stored.tls.mode
     tls = local.tls.model_copy(update={"mode": mode})
     # With failover, the other endpoints are replicas of this cluster, and may have been retired.
     endpoints = stored.endpoints if local.failover.mode == "off" else stored.endpoints[:1]
+    if is_standby(config, metadata):
+        endpoints = local.endpoints
     trusted = set(endpoints) <= set(local.servers) and (local.get_public_key or mode == "verify-identity")
     return stored.model_copy(update={"endpoints": endpoints, "tls": tls, "get_public_key": trusted})
 
 
 def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
-    """Return the settings for all managed servers: those in this node's file, and the current source."""
-    current = effective_settings(config, metadata)
+    """Return the settings for all managed servers: those in this node's file, and a source that is its own."""
+    current = _own_settings(config, metadata)
     return current.model_copy(
         update={"endpoints": tuple(dict.fromkeys((*config.source.endpoints, *current.endpoints)))}
     )
@@ -111,18 +144,21 @@ def reader_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:
     is_toggled = (old.failover.mode == "off") != (new.failover.mode == "off")
     if is_toggled or heartbeat_period(new) < heartbeat_period(old):
         return True
-    return old.model_copy(update={"failover": new.failover}) != new
+    return old.model_copy(update={"failover": new.failover, "standby": new.standby}) != new
 
 
 def poller_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:
     """Return whether a change concerns the logins at a managed server."""
     accounts = {(each.failover.admin_user_file, each.failover.admin_password_file) for each in (old, new)}
-    return len(accounts) > 1 or old.model_copy(update={"failover": new.failover, "endpoints": new.endpoints}) != new
+    unrelated = {"failover": new.failover, "endpoints": new.endpoints, "standby": new.standby}
+    return len(accounts) > 1 or old.model_copy(update=unrelated) != new
 
 
 def check_reload(metadata: Metadata, running: Config, wanted: Config) -> None:
     """Raise ConfigError if a running node cannot change its configuration to `wanted` now."""
     _stored_settings(wanted, metadata)
+    if metadata.settings.standby and not wanted.source.standby.endpoints:
+        raise _standby_missing()
     promotion = metadata.promotion
     if promotion is not None and wanted.source.failover.mode == "off" != running.source.failover.mode:
         # Dropping the promotion could leave every server read-only.
@@ -177,13 +213,18 @@ def after_switch(
     return replace(changed, stopped=False, accept_missing=accept_missing, switches=changed.switches + 1)
 
 
+def after_promotion(config: Config, metadata: Metadata, server: Address) -> StoredSettings:
+    """Return the stored settings once `server` is the source. In a standby, that is the takeover."""
+    return replace(after_switch(config, metadata, {"endpoints": [str(server)]}), standby=False)
+
+
 def with_stopped(config: Config, metadata: Metadata, value: bool) -> StoredSettings:
     return replace(_updated(metadata.settings, _stored_settings(config, metadata)), stopped=value)
 
 
 def override_warnings(config: Config, metadata: Metadata) -> list[Text]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
-    local = seed(config).configured
+    local = _updated(StoredSettings(), config.source).configured
     known = _configured(config, metadata)
     if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
@@ -193,7 +234,7 @@ def override_warnings(config: Config, metadata: Metadata) -> list[Text]:
     for key in KEYS:
         if key not in known or known[key] == local[key]:
             continue
-        if key == "endpoints" and _was_promoted(config, known[key]):
+        if key == "endpoints" and (is_standby(config, metadata) or _was_promoted(config, known[key])):
             continue
         command = suggest("source switch", *config.source.endpoints) if key == "endpoints" else mention("source set")
         difference = (
@@ -233,6 +274,8 @@ def _configured(config: Config, metadata: Metadata) -> dict[str, Json]:
     stored = {key: value for key, value in metadata.settings.configured.items() if key in KEYS}
     if config.source.failover.mode != "off" and stored.get("semi_sync") is False:
         stored["semi_sync"] = True  # it dates from before failover was turned on, which needs semi-sync
+    if metadata.settings.standby and config.source.standby.endpoints:
+        stored.pop("endpoints", None)  # the file has them, and would take these for its own servers
     return stored
 
 

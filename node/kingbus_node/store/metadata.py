@@ -75,6 +75,7 @@ class StoredSettings:
     accept_missing: str = ""  # the GTIDs that a forced switch allows the source to lack
     forced: Sequence[ForcedSwitch] = field(default=(), metadata={"key": "given_up", "sparse": True})
     switches: int = 0  # makes each switch distinct, even to the same server
+    standby: bool = field(default=False, metadata={"sparse": True})  # the source belongs to someone else
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,6 +356,9 @@ class Metadata(Mapping[str, Json]):
     source_starts: Key[SourceStarts | None] = Key("source_starts", None)
     event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
     disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source
+
+    # A standby: see `failover.standby`
+    uncopied_accounts: Key[Sequence[str]] = Key("uncopied_accounts", ())  # of its source, as the last fill has found
 
     # Where each pod runs, by the host name in its address, as the operator reports it
     places: Key[Mapping[str, Place]] = Key("places", {})
