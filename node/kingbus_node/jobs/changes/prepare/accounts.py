@@ -26,6 +26,7 @@ from kingbus_node.dbserver.facts.grants import Grants, read_grants
 from kingbus_node.dbserver.managed.lost_accounts import GRANT_TABLES
 from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST, own_hosts
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.problems import Message, Text
@@ -56,27 +57,38 @@ def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
 
 
 def plan_accounts(
-    server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool, resets_passwords: bool = False
+    server: ServerPlan,
+    accounts: Iterable[NodeAccount],
+    *,
+    failover: bool,
+    resets_passwords: bool = False,
+    host: str = "%",
 ) -> dict[str, list[str]]:
     """Return the statements that create the accounts or complete their privileges, by the user that needs any.
 
     With `resets_passwords`, an account that has another password gets the nodes' one. Without it, that raises
     OperationError, as does a DBA's account that could not run the statements.
+
+    New accounts get the `host`. With `STANDBY_HOST`, any other account of the same name is the external source's, and
+    is left alone.
     """
     session = server.session
     planned: dict[str, list[str]] = {}
     to_grant: list[str] = []
     for account in accounts:
+        outdated: str | None = None
+        found: str | None = None
+        grants = Grants(granted=(), revoked=())
+        if host == STANDBY_HOST and host not in account_hosts(session, account.user):
+            refuse_anonymous_account(session, account)
         # Callers reset passwords on a copy, which may have old ones, and on a server whose data will be replaced.
-        outdated = _outdated_host(session, account) if resets_passwords else None
-        if outdated:  # nothing is assumed about its privileges, so all are granted
-            host: str | None = outdated
-            grants = Grants(granted=(), revoked=())
+        elif resets_passwords and (outdated := _outdated_host(session, account)):
+            found = outdated  # nothing is assumed about its privileges, so all are granted
         else:
-            host, grants = find_account(session, account)
-        name = f"{quote(account.user)}@{quote(host or '%')}"
+            found, grants = find_account(session, account)
+        name = f"{quote(account.user)}@{quote(found or host)}"
         statements = []
-        if host is None:
+        if found is None:
             statements.append(create_user(server, account, name))
         elif outdated:
             statements.append(f"ALTER USER {name} {_password_clauses(server, account)}")
@@ -156,7 +168,7 @@ def account_hosts(server: Queries, user: str) -> list[str]:
 
 def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
-    if not (hosts := account_hosts(session, account.user)):
+    if not (hosts := own_hosts(account_hosts(session, account.user))):
         return None
     problem: Text = f"{account.file} does not exist"
     # `is_new` means that the password was just generated, so an existing account cannot have it.
@@ -187,7 +199,7 @@ def _outdated_host(session: DbaSession, account: NodeAccount) -> str | None:
         _existing_host(session, account)
     except OperationError as error:
         # The password does not work. With several accounts of that name, it is unknown which one to reset.
-        if error.reason is Reason.ACCOUNT and len(hosts := account_hosts(session, account.user)) == 1:
+        if error.reason is Reason.ACCOUNT and len(hosts := own_hosts(account_hosts(session, account.user))) == 1:
             return hosts[0]
     return None
 
