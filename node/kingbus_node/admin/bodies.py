@@ -210,6 +210,9 @@ class ComparisonRequest(_Body):
     seconds: float = Field(ge=0, allow_inf_nan=False, description="How long ago the comparison began.")
     equal: bool = Field(description="Whether it equals the source. If not, it is no longer promotable.")
     clear_mark: bool = Field(default=False, description="If it is equal, forget that it may lack rows.")
+    uncopied_accounts: list[Annotated[str, Field(max_length=500)]] | None = Field(
+        default=None, max_length=100, description="In a standby: the source's accounts that do not work on it, and why."
+    )
 
 
 class PurgeRequest(_Body):

@@ -177,6 +177,8 @@ class CommandHandlers:
     async def record_comparison(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.ComparisonRequest)
         record = partial(self._commands.record_comparison, body.identity, body.seconds, body.equal, body.clear_mark)
+        if body.uncopied_accounts is not None:
+            record = partial(record, body.uncopied_accounts)
         return await self._run_no_content(request, record)
 
     async def dismiss_errant(self, request: web.Request) -> web.Response:

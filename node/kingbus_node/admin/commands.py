@@ -298,10 +298,18 @@ class AdminCommands:
         self._ingest.metadata.commit(leader_term, lambda old: with_dismissed(old, file_id), "the dismissal")
 
     @_on_leader("record_comparison")
-    def record_comparison(self, identity: str, seconds: float, equal: bool, clears_mark: bool) -> None:
-        """Record that a candidate was compared with the source."""
+    def record_comparison(
+        self, identity: str, seconds: float, equal: bool, clears_mark: bool, *uncopied_accounts: Sequence[str]
+    ) -> None:
+        """Record that a candidate was compared with the source.
+
+        Only a standby gives one list of `uncopied_accounts`. A default would be forwarded to earlier releases too.
+        """
         leader_term = self._cluster.leader_term()
-        self._failover.doubts.record_comparison(leader_term, identity, seconds, equal=equal, clears_mark=clears_mark)
+        uncopied = next(iter(uncopied_accounts), None)
+        self._failover.doubts.record_comparison(
+            leader_term, identity, seconds, equal=equal, clears_mark=clears_mark, uncopied_accounts=uncopied
+        )
 
     @_on_leader("forget_filtered")
     def forget_filtered(self, replica: str) -> None:

@@ -165,8 +165,19 @@ class AdminClient(AdminConnection):
         body = {"server": server, "identity": identity, "server_id": server_id}
         return self._typed(RejoinCheck, self._command("POST", "/v1/source/rejoin/check", body))
 
-    def record_comparison(self, identity: str, seconds: float, *, equal: bool, clear_mark: bool) -> None:
-        body = {"identity": identity, "seconds": seconds, "equal": equal, "clear_mark": clear_mark}
+    def record_comparison(
+        self,
+        identity: str,
+        seconds: float,
+        *,
+        equal: bool,
+        clear_mark: bool,
+        uncopied_accounts: Sequence[str] | None = None,
+    ) -> None:
+        """Give `uncopied_accounts` only to a standby, because earlier releases reject them."""
+        body: dict[str, object] = {"identity": identity, "seconds": seconds, "equal": equal, "clear_mark": clear_mark}
+        if uncopied_accounts is not None:
+            body["uncopied_accounts"] = list(uncopied_accounts)
         self._command("POST", "/v1/source/comparisons", body)
 
     def saved_errant(self) -> Sequence[SavedErrant]:

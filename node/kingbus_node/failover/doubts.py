@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -95,7 +96,14 @@ class DoubtRecorder:
             self._ingest.ask_source("untold", _IMPORT_TIMEOUT)
 
     def record_comparison(
-        self, leader_term: LeaderTerm, identity: str, seconds: float, *, equal: bool, clears_mark: bool
+        self,
+        leader_term: LeaderTerm,
+        identity: str,
+        seconds: float,
+        *,
+        equal: bool,
+        clears_mark: bool,
+        uncopied_accounts: Sequence[str] | None = None,
     ) -> None:
         """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected."""
         started = runtime.monotonic() - seconds
@@ -115,6 +123,8 @@ class DoubtRecorder:
         def change(old: Metadata) -> Changes:
             last = LastComparison(identity, int(runtime.time()))
             changes = Metadata.comparisons.to({**old.comparisons, str(endpoint): last}) if is_candidate else {}
+            if uncopied_accounts is not None and old.settings.standby:
+                changes |= Metadata.uncopied_accounts.to(uncopied_accounts)
             if not equal:
                 return changes | with_doubt(old, identity, Doubt.DIFFERS)
             return changes | without_doubt(old, identity) if clears_mark else changes
