@@ -20,6 +20,7 @@ from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Quer
 from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.replicas import Replica
+from kingbus_node.api.standby import Takeover
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
@@ -44,6 +45,7 @@ from kingbus_node.serve.users import UsersFileCheck, replication_user
 from kingbus_node.source.settings import first_endpoint, is_standby, override_warnings
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
@@ -220,6 +222,8 @@ class NodeBackend:
             config=self.watcher.status(),
             placement=self._placement() if is_leader else None,
             is_standby=is_standby(config, state.metadata),
+            standby=None if outlook is None else outlook.standby,
+            takeover=_takeover(config, state.metadata),
         )
 
     def _placement(self) -> Placement:
@@ -391,3 +395,10 @@ def _verification_view(record: VerificationRecord | None) -> BackupVerification 
         record.finished,
         read_message(cut_older_text(record.problem)),
     )
+
+
+def _takeover(config: Config, metadata: Metadata) -> Takeover | None:
+    """Return the last takeover. Once the old source is no longer watched, its late commits are no longer reported."""
+    if metadata.takeover is None or is_standby(config, metadata):
+        return None
+    return metadata.takeover if config.source.standby.endpoints else replace(metadata.takeover, late_gtids="")

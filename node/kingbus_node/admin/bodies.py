@@ -177,6 +177,25 @@ class Promotion(_Body):
     dry_run: bool = Field(default=False, description="Return the steps without changing anything.")
 
 
+class TakeoverRequest(_Body):
+    """A request to end a standby by promoting one of its servers."""
+
+    to: _ServerAddress | None = Field(default=None, description="HOST:PORT; null chooses the best server.")
+    application_stopped: bool = Field(
+        default=False, description="Every client of the old source is stopped, so it need not be read-only."
+    )
+    accept_loss: bool = Field(
+        default=False, description="Take over even if the old source is unreachable, or the server may lack rows."
+    )
+    dry_run: bool = Field(default=False, description="Return the obstacles and the steps without changing anything.")
+
+
+class HandOverRequest(_Body):
+    """A request to fence the source, and to make the cluster a standby of `source.standby`."""
+
+    dry_run: bool = Field(default=False, description="Only check the other cluster.")
+
+
 class DrainRequest(_Body):
     """A request to prepare a server for its shutdown."""
 

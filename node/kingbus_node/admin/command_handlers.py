@@ -26,6 +26,7 @@ from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
+from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.util.adapters import to_json_value
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -157,6 +158,16 @@ class CommandHandlers:
             request, lambda: self._commands.promote(body.to, accept_loss=body.accept_loss, dry_run=body.dry_run)
         )
         return typed_response(request, PromotionResult, promoted)
+
+    async def take_over(self, request: web.Request) -> web.Response:
+        body = await bodies.read_body(request, bodies.TakeoverRequest)
+        take_over = partial(self._commands.take_over, body.to, body.accept_loss, body.application_stopped, body.dry_run)
+        return typed_response(request, TakeoverResult, await self._run(request, take_over))
+
+    async def hand_over(self, request: web.Request) -> web.Response:
+        body = await bodies.read_body(request, bodies.HandOverRequest)
+        hand_over = partial(self._commands.hand_over, body.dry_run)
+        return typed_response(request, HandOverResult, await self._run(request, hand_over))
 
     async def drain(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.DrainRequest)

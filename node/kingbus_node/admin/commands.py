@@ -18,6 +18,7 @@ from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, Rej
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving, UserFilter
 from kingbus_node.api.source import SourceDetails, WaitsFor
+from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
@@ -273,6 +274,19 @@ class AdminCommands:
         """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
         run = self._failover.dry_run if dry_run else self._failover.promote
         return run(to, accept_loss=accept_loss)
+
+    @_on_leader("take_over")
+    def take_over(self, to: str | None, accept_loss: bool, application_stopped: bool, dry_run: bool) -> TakeoverResult:
+        """End a standby by promoting `to`, or else the best of its servers."""
+        self._cluster.leader_term()
+        return self._failover.roles.take_over(
+            to, accept_loss=accept_loss, application_stopped=application_stopped, dry_run=dry_run
+        )
+
+    @_on_leader("hand_over")
+    def hand_over(self, dry_run: bool) -> HandOverResult:
+        self._cluster.leader_term()
+        return self._failover.roles.hand_over(dry_run=dry_run)
 
     @_on_leader("drain")
     def drain(self, server: str, undo: bool) -> DrainResult:

@@ -43,7 +43,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.util import older_nodes
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.stored_messages import read_message
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import mention, suggest
 from kingbus_node.util.typed_json import encode
 
 WITH_FINDINGS: Final = "findings"
@@ -154,7 +154,9 @@ def _problems(status: Status) -> Iterator[StatusProblem]:
 
 def _leader_problems(status: Status) -> Iterator[StatusProblem]:
     """Yield the problems that only the leader can see."""
-    is_protected = status.protected is not None and status.protected.state == "protected"
+    # In both cases, no problem about the protection names the candidates' obstacles.
+    is_protected = status.is_standby or (status.protected is not None and status.protected.state == "protected")
+    yield from _late_commit_problems(status)
     faults = [*_progress_problems(status), *_source_problems(status)]
     about_source = _with_next_failover(status, [*faults, *_protection_problems(status)])
     causes = _candidates_that_end_protection(status)
@@ -170,6 +172,19 @@ def _leader_problems(status: Status) -> Iterator[StatusProblem]:
     yield from _server_problems(others, is_protected=is_protected)
     yield from _purge_problems(status.servers)
     yield from _binlog_problems(status)
+
+
+def _late_commit_problems(status: Status) -> Iterator[StatusProblem]:
+    if (takeover := status.takeover) is None or not takeover.late_gtids:
+        return
+    advice: Text = (
+        "Stop its clients, and copy those changes by hand. Then remove source.standby to end this report. See "
+        "docs/tasks/move-a-database.md#commits-at-the-old-source"
+    )
+    if takeover.from_cluster:
+        advice = Message("Stop its clients, and run ", mention("source hand-over"), " in that cluster")
+    summary = f"the old source {takeover.former} has commits that this cluster lacks"
+    yield StatusProblem(ProblemCode.OLD_SOURCE_HAS_COMMITS, summary, takeover.late_gtids, advice)
 
 
 def _candidates_that_end_protection(status: Status) -> list[ServerHealth]:
@@ -190,6 +205,10 @@ def _with_next_failover(status: Status, problems: list[StatusProblem]) -> list[S
     return [replace(first, advice=advice), *others]
 
 
+def _manages_source(status: Status) -> bool:
+    return status.failover != "off" and not status.is_standby
+
+
 # This node
 
 
@@ -199,7 +218,7 @@ def _quorum_problems(status: Status, *, sees_waiting_commits: bool) -> Iterator[
     summary = "no quorum" if status.ready else "no quorum, not serving replicas"  # the read lease lasts longer
     for reason in reasons:
         yield StatusProblem(ProblemCode.NO_QUORUM, summary, reason, nodes=[status.node])
-    if status.failover != "off" and status.cluster_id and status.role != "learner" and not sees_waiting_commits:
+    if _manages_source(status) and status.cluster_id and status.role != "learner" and not sees_waiting_commits:
         yield _COMMITS_HANG
 
 
@@ -263,7 +282,7 @@ def _waiting_commits(status: Status) -> Iterator[StatusProblem]:
     source = status.source
     if source.commits_wait_for is not WaitsFor.ACKNOWLEDGEMENT:
         return
-    if source.state == "connected" and not source.semi_sync and status.failover == "off":
+    if source.state == "connected" and not source.semi_sync and not _manages_source(status):
         cause = "Kingbus does not acknowledge them"
         advice = "Reconnect its semi-sync replicas, or see docs/reference/sources.md#other-semi-sync-replicas"
     else:
@@ -275,7 +294,7 @@ def _waiting_commits(status: Status) -> Iterator[StatusProblem]:
 def _progress_problems(status: Status) -> Iterator[StatusProblem]:
     """Yield the faults of a source that answers. `_waiting_commits` has those that may be the cluster's."""
     source = status.source
-    may_promote = status.failover != "off" and status.next_failover is None
+    may_promote = _manages_source(status) and status.next_failover is None
     or_promote = Message(", or run ", _how_to_promote(status)) if may_promote else ""
     waited = f"none has finished on {source.endpoint} for {source.commit_stall_seconds or 0:.0f} s"
     advice: Text
@@ -361,6 +380,8 @@ def _source_advice(status: Status) -> Text:
         return ""  # Kingbus acts by itself, or says what stops it and what to do
     if status.source.state == "refused" and status.source.cause != Cause.TRANSACTIONS_MISSING:
         return ""  # the server responds: its login or settings need fixing, or the error gives the remedy
+    if status.is_standby and status.source.missing_transactions is None:
+        return Message("If it is lost, run ", suggest("source take-over", "--accept-loss"))
     if status.protected is not None and status.protected.state != "off":
         return Message("To fail over, run ", _how_to_promote(status))
     if (missing := status.source.missing_transactions) is not None:

@@ -44,7 +44,6 @@ _LEADER_FIELDS: Final = (
     "archive",
     "losing",
     "standby",
-    "takeover",
 )
 """The status fields that are taken from the leader."""
 _MEMBER_FIELDS: Final = ("version", "config")

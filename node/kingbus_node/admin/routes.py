@@ -18,6 +18,7 @@ from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, HistorySampl
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.replicas import Replica, Serving
 from kingbus_node.api.source import SourceDetails
+from kingbus_node.api.standby import HandOverResult, TakeoverResult
 
 _LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
 _ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL
@@ -103,6 +104,10 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               queries.is_primary, primary, access=Access.PUBLIC),
         Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote,
               PromotionResult, bodies.Promotion, by="leader"),
+        Route("POST", "/v1/source/take-over", "End a standby: promote one of its servers", commands.take_over,
+              TakeoverResult, bodies.TakeoverRequest, by="leader"),
+        Route("POST", "/v1/source/hand-over", "Fence the source, and become a standby of another cluster",
+              commands.hand_over, HandOverResult, bodies.HandOverRequest, by="leader"),
         Route("POST", "/v1/source/drain", "Switch over from a server if possible, and fence it until it restarts",
               commands.drain, DrainResult, bodies.DrainRequest, by="leader"),
         Route("POST", "/v1/source/rejoin", "Make a former source a replica of the cluster", commands.rejoin,

@@ -19,6 +19,7 @@ from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, Rej
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
+from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import decode
@@ -148,6 +149,15 @@ class AdminClient(AdminConnection):
     def promote(self, to: str | None, *, accept_loss: bool = False, dry_run: bool = False) -> PromotionResult:
         body = {"to": to, "accept_loss": accept_loss, "dry_run": dry_run}
         return self._typed(PromotionResult, self._command("POST", "/v1/source/promote", body))
+
+    def take_over(
+        self, to: str | None, *, application_stopped: bool = False, accept_loss: bool = False, dry_run: bool = False
+    ) -> TakeoverResult:
+        body = {"to": to, "application_stopped": application_stopped, "accept_loss": accept_loss, "dry_run": dry_run}
+        return self._typed(TakeoverResult, self._command("POST", "/v1/source/take-over", body))
+
+    def hand_over(self, *, dry_run: bool = False) -> HandOverResult:
+        return self._typed(HandOverResult, self._command("POST", "/v1/source/hand-over", {"dry_run": dry_run}))
 
     def drain(self, server: str, seconds: float, *, undo: bool = False) -> DrainResult:
         """`seconds` is the timeout."""

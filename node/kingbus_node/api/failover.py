@@ -167,6 +167,7 @@ class Primary:
     warnings: Sequence[Text] = ()
     managed: bool | None = None
     last_promotion: LastPromotion | None = None
+    is_standby: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,6 +77,8 @@ class ProblemCode(StrEnum):
     """The source purges its binlogs so soon that a short outage would leave a gap."""
     SERVER_BINLOGS_NOT_PURGED = auto()
     """The binlogs of the source or of another managed server grow, because their purge is held back or refused."""
+    OLD_SOURCE_HAS_COMMITS = auto()
+    """The source from which a standby has taken over has commits that the cluster lacks."""
     CLOCK_SKEW = auto()
     """The clocks of the leader and of the source are more than a minute apart."""
 

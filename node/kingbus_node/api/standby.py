@@ -36,6 +36,7 @@ class Takeover:
     to: str
     log_end: str
     confirmed: bool
+    from_cluster: bool = False
     late_gtids: str = ""
 
 

@@ -64,6 +64,7 @@ kingbus source drain db1:3306
 kingbus source errant dismiss 5f0c3a9e41b7
 kingbus source errant fetch 5f0c3a9e41b7 --file errant.binlog
 kingbus source errant list
+kingbus source hand-over --dry-run
 kingbus source install-plugin db1:3306 clone
 kingbus source prepare db1:3306 --candidate db2:3306
 kingbus source primary
@@ -75,6 +76,7 @@ kingbus source show
 kingbus source start
 kingbus source stop
 kingbus source switch db2:3306
+kingbus source take-over --dry-run
 kingbus status --watch
 kingbus users add cdc --include 'shop.*' --exclude 'shop.card_*' --query-as cdc
 kingbus users list

@@ -21,6 +21,7 @@ from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.restore_accounts import restore_accounts
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
+from kingbus_node.cli.standby import hand_over, take_over
 from kingbus_node.cli.status import (
     acknowledger_rows,
     failover_time_rows,
@@ -283,6 +284,8 @@ def promote_source(
         click.echo("This was a dry run: nothing was changed.", err=True)
 
 
+source.add_command(take_over)
+source.add_command(hand_over)
 source.add_command(drain_server)
 source.add_command(rejoin_source)
 source.add_command(errant)
@@ -299,13 +302,16 @@ _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 
 def _primary_report(primary: Primary) -> Report:
     access = "state unknown" if primary.open is None else "writable" if primary.open else "not writable"
+    protected = _PROTECTED.get(primary.protected.state, primary.protected.state)
+    if primary.is_standby:
+        access, protected = "only read by this cluster", "no: the cluster is a standby"
     has_priorities = any(one.priority for one in primary.candidates)
     rows = [_candidate_row(one, has_priorities=has_priorities) for one in primary.candidates]
     chosen = [one.server for one in primary.candidates if one.is_next and len(primary.candidates) > 1]
     report = Report().pairs(
         {
             "Source": f"{text(primary.server)}, {access}",
-            "Protected": _PROTECTED.get(primary.protected.state, primary.protected.state),
+            "Protected": protected,
             **numbered("Reason", primary.protected.reasons),
             **failover_time_rows(primary.protected),
             **({"Next source": text(chosen[0])} if chosen else {}),

@@ -41,6 +41,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.cli.standby import standby_rows, takeover_rows
 from kingbus_node.util import problems
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
@@ -147,11 +148,13 @@ def report(status: Status) -> Report:
             **missing_rows(source),
             **numbered("Warning", source.warnings),
             **retention_rows(source),
+            **standby_rows(status.standby),
             **_protection_rows(status.protected, health),
             **_placement_rows(status.placement),
             **_tuning_rows(status.servers),
             **_read_rows(status.servers),
             **_comparison_rows(status.servers),
+            **takeover_rows(status.takeover),
             **_promotion_rows(status.last_failover, status.later_promotion),
             **_saved_errant_rows(status.saved_errant),
             **({"Archive": format_recoverable(archive), **backup_rows(archive)} if archive else {}),

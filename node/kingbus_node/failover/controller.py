@@ -16,6 +16,7 @@ The rules:
 7. Once the source has left its address, applications are routed there only after a poll has identified it again.
 8. A candidate that was seen in a state that can skip rows is promoted only after a comparison or a rebuild (`doubts`).
    A source that may have lost rows in a crash stays fenced until it is replaced.
+9. A standby changes only its own servers, and promotes one only when it is told to take over (`standby`).
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin, without_lossy_boot
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
+from kingbus_node.failover.external_watch import ExternalWatch
 from kingbus_node.failover.faults import source_fault
 from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
 from kingbus_node.failover.host_watch import HostWatch
@@ -66,7 +68,9 @@ from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.source_watch import SourceWatch
+from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
+from kingbus_node.failover.takeover import RoleChanges
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
@@ -121,6 +125,8 @@ class FailoverController:
         self._mover = LeaderMover(self.topology, cluster, ingest, switcher.lock)
         self._purger = BinlogPurger(self.topology)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
+        self._external_watch = ExternalWatch(self.topology)
+        self.roles = RoleChanges(self.topology, self._run_to_end, self._request_promotion)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
@@ -148,23 +154,26 @@ class FailoverController:
             warnings=list(warnings(seen)),
             managed=seen.is_managed,
             last_promotion=last_promotion(seen.metadata),
+            is_standby=seen.is_standby,
         )
 
     def outlook(self) -> Outlook:
         seen = self.topology.observe().for_status()
         obstacles = self._purger.obstacles
         servers = [replace(one, purge_obstacle=obstacles.get(one.server, "")) for one in server_health(seen)]
-        return Outlook(self._protection(seen), servers, next_failover(seen, self._automatic.refusal))
+        standby = standby_status(seen) if seen.is_standby else None
+        return Outlook(self._protection(seen), servers, next_failover(seen, self._automatic.refusal), standby)
 
     def _protection(self, seen: Observation) -> Protection:
         # Without failover, a lone source is polled only so that applications are routed to it.
         is_reported = seen.is_managed or (self.topology.is_polled and len(seen.config.source.servers) > 1)
-        return protection(seen, self._errors) if is_reported else Protection("off")
+        return protection(seen, self._errors) if is_reported and not seen.is_standby else Protection("off")
 
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
         seen = self.topology.observe_for_promotion()
+        _refuse_in_standby(seen)
         if accept_loss and self._names_doubted_source(seen, to):
             self.topology.record(leader_term, lambda old: without_lossy_boot(old, seen.source))
             return _kept_source(seen.source)
@@ -178,6 +187,12 @@ class FailoverController:
             if warning is not None and not accept_loss:
                 raise CommandRejected(warning, advice=f"To promote {target} anyway, use --accept-loss")
             promotion = Promotion(0, str(target), str(former), accept_loss)
+        return self._run_to_end(promotion)
+
+    def _run_to_end(self, promotion: Promotion) -> PromotionResult:
+        """Request a promotion, unless it has its number already, and wait for its result."""
+        leader_term = self._cluster.leader_term()
+        if not promotion.number:
             promotion = replace(promotion, number=self._request_promotion(leader_term, promotion, audit.requester()))
         progress = self._progress(promotion.number)
         with self._changed:
@@ -202,6 +217,8 @@ class FailoverController:
     def _find_running(self, seen: Observation, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its target still answers."""
         promotion = seen.metadata.promotion
+        if promotion is not None and promotion.is_hand_over:
+            raise CommandRejected("a hand-over is in progress: try again when it has finished")
         if promotion is None or not seen.is_managed or (accept_loss and not promotion.accept_loss):
             return None
         target = Address.parse(promotion.to)
@@ -238,6 +255,7 @@ class FailoverController:
 
     def dry_run(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         seen = self.topology.observe_for_promotion()
+        _refuse_in_standby(seen)
         if accept_loss and self._names_doubted_source(seen, to):
             return _kept_source(seen.source)
         if (finished := self._find_finished(seen, to)) is not None:
@@ -347,6 +365,10 @@ class FailoverController:
 
         def change(metadata: Metadata) -> Changes:
             nonlocal number
+            if promotion.is_takeover != metadata.settings.standby:
+                raise CommandRejected(
+                    "the cluster has just changed its role", advice=Message("see ", suggest("status"))
+                )
             number = metadata.promotion_count + 1
             self._progress(number)  # register now: a later request fails only the earlier ones that it finds
             request = Metadata.promotion.to(replace(promotion, number=number)) | Metadata.promotion_count.to(number)
@@ -372,6 +394,7 @@ class FailoverController:
             self._watch.running(leader_term),
             self._host_watch.running(),
             self._mover.running(leader_term),
+            self._external_watch.running(),
         ):
             while not self.thread.is_over(leader_term):
                 self._manage(leader_term)
@@ -404,10 +427,12 @@ class FailoverController:
         """Keep the managed servers in their intended state until the term ends or polling is turned off."""
         self._drainer.reset()
         self.doubts.reset()
+        self._external_watch.start_if_needed(leader_term)
         self._await_former_deadlines(leader_term)
         if (writable := self.topology.metadata.writable) and writable.closing:
             self.topology.outdate(self.topology.source())  # the last leader may have stopped its writes after that poll
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
+            self._external_watch.start_if_needed(leader_term)
             problems = [problem for task in self._tasks() if (problem := self._run_task(task, leader_term))]
             if problems and _without_durations(problems) != _without_durations(self._errors):
                 logger.warning("managed servers: %s", Message.join("; ", problems))
@@ -445,7 +470,9 @@ class FailoverController:
         promotion = self.topology.metadata.promotion
         # the new source may fail before it is writable
         is_named = promotion is None or promotion.to == str(self.topology.source())
-        if is_named and self.topology.config.source.failover.mode == "automatic":
+        if self.topology.is_standby:
+            yield from () if promotion is not None else (self.roles.take_over_if_requested,)
+        elif is_named and self.topology.config.source.failover.mode == "automatic":
             yield self._automatic.check
         if self.topology.metadata.promotion is None:  # last, because it waits for an applier to stop
             yield partial(end_unsafe_parallel_apply, self.topology)
@@ -494,6 +521,12 @@ class FailoverController:
         except Exception:
             logger.exception("unexpected error while reconciling the managed servers")
         return None
+
+
+def _refuse_in_standby(seen: Observation) -> None:
+    if seen.is_standby:
+        advice = Message("To make one of its servers the source, run ", suggest("source take-over"))
+        raise CommandRejected(f"this cluster is a standby of {seen.source}, which it cannot fence", advice=advice)
 
 
 def _without_durations(problems: Sequence[Text]) -> list[str]:

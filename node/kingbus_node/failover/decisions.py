@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from kingbus_node.dbserver.external_source import ExternalCluster
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.choice import ONLY_MANUAL, choose, only_by_name, promote_command
@@ -93,17 +94,24 @@ def describe_doubted_source(seen: Observation) -> Message:
 
 def skipping_replicas(seen: Observation) -> list[str]:
     """Return the MariaDB replicas that have the source's server_id, and so skip its transactions."""
-    source = seen.status(seen.source)
+    source_ids = _source_ids(seen)
     return [
         str(endpoint)
         for endpoint in seen.polls
         if endpoint != seen.source
-        and source is not None
         and (status := seen.status(endpoint)) is not None
         and not status.dialect.has_server_uuid
         and status.upstream is not None
-        and status.identity.server_id == source.identity.server_id
+        and str(status.identity.server_id) in source_ids
     ]
+
+
+def _source_ids(seen: Observation) -> list[str]:
+    """Return the server_id of the source. If that is another cluster, return those of the sources behind it."""
+    source = seen.external.found if seen.is_standby else seen.status(seen.source)
+    if isinstance(source, ExternalCluster):
+        return [*source.role.server_ids]
+    return [] if source is None else [str(source.identity.server_id)]
 
 
 def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bool) -> list[str]:

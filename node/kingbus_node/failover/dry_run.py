@@ -14,7 +14,7 @@ from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.steps import PROMOTION_STAGES, Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import borrowed
 from kingbus_node.util import runtime
@@ -74,7 +74,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     }
     return [
         stage.step(former, target, seconds.get(stage), statements.get(stage, ()))
-        for stage in Stage
+        for stage in PROMOTION_STAGES
         if not (poll.failed and stage.switchover_only)
     ]
 

@@ -20,7 +20,7 @@ def failover_seconds(seen: Observation) -> float | None:
 
     In manual mode, the pause is counted from the command. In automatic mode, a manual-only candidate does not count.
     """
-    if not seen.is_managed:
+    if not seen.manages_source:
         return None
     candidate = next_source(seen)
     if candidate is None and seen.config.source.failover.mode == "manual":

@@ -58,7 +58,7 @@ class Fault:
 
 def source_fault(seen: Observation) -> Fault | None:
     """Return the fault for which the source is due to be replaced first, if it has any."""
-    if seen.poll(seen.source).run_by_others:
+    if seen.is_standby or seen.poll(seen.source).run_by_others:
         return None
     faults = filter(None, (_unreachable(seen), _stalled(seen), _crashing(seen)))
     if seen.metadata.settings.stopped:  # an administrator is at work
@@ -195,7 +195,7 @@ def _crashing(seen: Observation) -> Fault | None:
 def is_gone(seen: Observation) -> bool:
     """Return whether the source has left its address, so that whatever answers there next must be identified first."""
     outage = seen.outage
-    if outage is None or not seen.is_managed or seen.reader.is_receiving or not seen.poll(seen.source).failed:
+    if outage is None or not seen.manages_source or seen.reader.is_receiving or not seen.poll(seen.source).failed:
         return False
     if outage.may_be_running or (seen.has_other_voter and not outage.is_confirmed):
         return False
@@ -213,7 +213,7 @@ def crash_wait_left(seen: Observation) -> float | None:
 
 def probing_candidate(seen: Observation) -> Address | None:
     """Return the candidate that is to try the source's address, if that can change a decision."""
-    if not seen.is_managed or not candidates_can_probe(seen) or not seen.is_source_overdue:
+    if not seen.manages_source or not candidates_can_probe(seen) or not seen.is_source_overdue:
         return None
     if (left := crash_wait_left(seen)) is not None and left < _TIME_TO_PROBE:
         return None

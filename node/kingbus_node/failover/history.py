@@ -107,8 +107,9 @@ def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:
         known = {str(metadata.source.server_id): KnownSource(metadata.source.key, source)}
         changes = Metadata.known_sources.to({**metadata.known_sources, **known})
     records = dict(metadata.rejoins)
+    external = None if metadata.takeover is None else metadata.takeover.former
     for one in (last, _stored_failover(metadata, source), running):
-        if one is None or one.former == source or (last is not None and one.number < last.number):
+        if one is None or one.former in (source, external) or (last is not None and one.number < last.number):
             continue
         if one.former not in records or records[one.former].promotion < one.number:
             records[one.former] = AutomaticRejoin(RejoinState.WAITING, one.number, int(now))

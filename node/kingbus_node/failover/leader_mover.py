@@ -122,7 +122,7 @@ class LeaderMover:
         if self._cluster.suspended or self._ingest.standby.is_ready is False:
             return False
         try:  # a standby session outlasts a partition, so it proves nothing
-            with self._topology.connections.as_reader(source, self._topology.settings(), _LOGIN_TIMEOUT):
+            with self._topology.connections.as_reader(source, self._topology.source_settings(), _LOGIN_TIMEOUT):
                 return True
         except ServerError:
             return False

@@ -24,6 +24,8 @@ def log_lag(seen: Observation) -> AppliedLag:
     poll = seen.poll(seen.source)
     if _is_log_final(seen):
         return _NO_LAG
+    if seen.is_standby and seen.external.found is not None:
+        return seen.external.log_lag
     if poll.status is not None and not poll.is_overdue:
         return _NO_LAG if seen.is_protected else poll.log_lag
     if seen.reader.is_receiving and seen.reader.lag_seconds is not None:
@@ -33,7 +35,8 @@ def log_lag(seen: Observation) -> AppliedLag:
 
 def is_source_silent_too_long(seen: Observation) -> bool:
     """Return whether the source may have been committing without the cluster for longer than readers accept."""
-    if seen.outage is None or not seen.poll(seen.source).is_overdue or _is_log_final(seen):
+    is_overdue = seen.external.found is None if seen.is_standby else seen.poll(seen.source).is_overdue
+    if seen.outage is None or not is_overdue or _is_log_final(seen):
         return False
     failover = seen.config.source.failover
     # A host that has lost power is silent too, and its failover must not interrupt the reads.

@@ -140,7 +140,7 @@ def _lacks(status: PolledServer, unused: UnusedDomains, log_gtids: ExecutedSet) 
     return bool(_unapplied(status, unused, log_gtids))
 
 
-def _log_lacks(state: LogState, server_gtids: ExecutedSet) -> bool:
+def log_lacks(state: LogState, server_gtids: ExecutedSet) -> bool:
     return server_gtids.flavor is state.flavor and bool(compare(server_gtids, state).errant())
 
 
@@ -317,7 +317,7 @@ class _Poller:
             unused_domains=unused,
             lag=lag,
             backlog=self._backlog.measure(started, status.gtids, unapplied, is_behind=lag.at_least > 0),
-            log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
+            log_lag=self._log_lag.measure(partial(log_lacks, self._log.state)),
             backlog_at=self._backlog_at(before, started),
             ip=self._ip,
             first_gtids=self._first_gtids(status),

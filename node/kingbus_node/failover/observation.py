@@ -21,6 +21,7 @@ from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, describe
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.parallel_safety import Hazard
+from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
@@ -35,13 +36,14 @@ from kingbus_node.failover.protection import (
 from kingbus_node.failover.restarts import recent_restarts
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.settings import first_endpoint
+from kingbus_node.source.settings import first_endpoint, is_standby
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,7 @@ class Observation:
     crashed_for: float | None = None  # seconds since `failover.source_watch` has seen `source` crash
     host_silence: HostSilence | None = None  # of `source`
     is_behind_proxy: bool = False  # so `failover.source_watch` cannot watch `source`
+    external: ExternalPoll = field(default_factory=ExternalPoll)  # of a standby's source, which is not in `polls`
 
     @property
     def metadata(self) -> Metadata:
@@ -71,6 +74,15 @@ class Observation:
     def is_managed(self) -> bool:
         """Whether Kingbus may fence and promote servers."""
         return self.config.source.failover.mode != "off"
+
+    @property
+    def is_standby(self) -> bool:
+        return is_standby(self.config, self.metadata)
+
+    @property
+    def manages_source(self) -> bool:
+        """Whether Kingbus may fence the source, and replace it when it fails."""
+        return self.is_managed and not self.is_standby
 
     def is_reads_only(self, endpoint: Address) -> bool:
         return endpoint in self.config.source.failover.read_replicas
@@ -123,6 +135,8 @@ class Observation:
         """Whether the source has missed a poll. While no dump arrives either, it gets only `Failover.patience`."""
         poll = self.poll(self.source)
         is_dump_missing = self.reader.state is not SourceState.STOPPED and not self.reader.is_receiving
+        if self.is_standby:
+            return is_dump_missing
         return poll.is_overdue or (is_dump_missing and poll.age > self.config.source.failover.patience)
 
     def is_acknowledging(self, source: Address) -> bool:
@@ -270,10 +284,20 @@ class Observation:
             return None
         doubt = find_doubt(self.metadata, status.identity.key) or self.sign_of_drift(endpoint, status)
         if doubt is None:
-            return None
+            return self._why_uncompared(endpoint, status)
         if self.why_source_doubted():  # each remedy relies on the source's rows
             return doubt.reason
         return doubt.describe(endpoint, self.source)
+
+    def _why_uncompared(self, endpoint: Address, status: PolledServer) -> Text | None:
+        """Return the doubt about a server of a new standby that nobody has compared with the source."""
+        last = self.metadata.comparisons.get(str(endpoint))
+        is_compared = last is not None and last.identity == status.identity.key
+        if is_compared or not self.is_standby or self.metadata.known_sources:
+            return None
+        if status.upstream is None or status.unfinished:  # it has yet to be filled, which compares it
+            return None
+        return Message(f"has not been compared with {self.source}: run ", suggest("candidates verify", endpoint))
 
     def awaits_xa(self, endpoint: Address) -> bool:
         """Return whether a former source must stay fenced because of its prepared XA branches. MySQL lets a client
@@ -381,7 +405,8 @@ class Observation:
                 is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
                 reasons.insert(0 if is_cause else len(reasons), doubted)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
-            if status.identity.key in (*others, source_identity(self.state)):
+            has_handed_over = self.is_standby and self.was_source(endpoint, status.identity.key)
+            if status.identity.key in (*others, None if has_handed_over else source_identity(self.state)):
                 reasons.insert(0, "has the same server_uuid or server_id as another server, perhaps from a copied disk")
         return reasons
 

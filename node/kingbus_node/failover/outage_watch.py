@@ -146,12 +146,14 @@ class OutageWatch:
         """Start the next round of questions if it is due, and take the answers of one that has ended."""
         if self._asking is None and runtime.monotonic() >= self._ask_at:
             # Without failover, the reader tries several endpoints in turn.
-            endpoint = seen.source if seen.is_managed else seen.reader.endpoint
+            endpoint = seen.source if seen.manages_source else seen.reader.endpoint
             self._asking = in_thread(_QUESTION, partial(self._compare_nodes, leader_term, endpoint))
         if (asking := self._asking) is not None and asking.done():
             self._asking, self._ask_at = None, runtime.monotonic() + _ASK_AGAIN_SLOWLY
             self._answers = answers = asking.result()
-            if seen.is_managed and not (answers.is_confirmed and answers.found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)):
+            if seen.manages_source and not (
+                answers.is_confirmed and answers.found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)
+            ):
                 self._ask_at = runtime.monotonic() + _ASK_AGAIN
 
     def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> Outage:
@@ -198,7 +200,8 @@ class OutageWatch:
         in_thread(_QUESTION, recheck)
 
     def _is_failover_under_way(self) -> bool:
-        is_waiting = self._source is not None and self._topology.config.source.failover.mode == "automatic"
+        is_automatic = self._topology.config.source.failover.mode == "automatic" and not self._topology.is_standby
+        is_waiting = self._source is not None and is_automatic
         return is_waiting or self._topology.metadata.promotion is not None
 
     def _ask_candidate(self, seen: Observation) -> None:
@@ -232,13 +235,13 @@ class OutageWatch:
 
     def _handle_reach(self, request: object) -> object:
         """Tell the leader what this node finds: one of `_ANSWERS`, or None for an unknown address."""
-        endpoint = next((at for at in self._topology.settings().servers if str(at) == request), None)
+        endpoint = next((at for at in self._topology.source_settings().servers if str(at) == request), None)
         return None if endpoint is None else _ANSWERS[self._look(endpoint)]
 
     def _look(self, endpoint: Address) -> Found:
         """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
         state = self._topology.state
-        settings = self._topology.settings()
+        settings = self._topology.source_settings()
         started = runtime.monotonic()
         timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.patience)
         if self._topology.observe().host_silence is not None:
@@ -247,7 +250,7 @@ class OutageWatch:
             with self._topology.connections.as_reader(endpoint, settings, timeout) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
                     return Found.OTHER_SERVER
-                if not self._topology.is_managed or state.metadata.settings.accept_missing:
+                if settings.failover.mode == "off" or state.metadata.settings.accept_missing:
                     return Found.SOURCE
                 gtids = read_gtids(server)
                 unused = self._topology.domains.find(gtids, state)
@@ -303,7 +306,7 @@ def _is_suspect(seen: Observation) -> bool:
     if reader.is_receiving or poll.run_by_others:
         return False
     has_failed = reader.state is not SourceState.STOPPED and (reader.error is not None or reader.is_silent)
-    if not seen.is_managed:
+    if not seen.manages_source:
         return has_failed and seen.has_other_voter and reader.state is not SourceState.REFUSED
     return has_failed or poll.is_overdue
 

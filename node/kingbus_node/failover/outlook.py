@@ -16,6 +16,7 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.api.standby import Standby
 from kingbus_node.config.preferences import unmanaged_preferences
 from kingbus_node.dbserver.cascades import describe_cascade_risk
 from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
@@ -77,6 +78,7 @@ class Outlook:
     protection: Protection
     servers: Sequence[ServerHealth]
     next_failover: NextFailover | None
+    standby: Standby | None = None
 
 
 def protection(seen: Observation, errors: Sequence[Text]) -> Protection:
@@ -364,7 +366,7 @@ def next_failover(seen: Observation, refusal: Text | None) -> NextFailover | Non
     reader = seen.reader
     fault = source_fault(seen)
     is_failing = seen.is_source_overdue or fault is not None
-    if not seen.is_managed or poll.run_by_others or not (is_failing or reader.error is not None):
+    if not seen.manages_source or poll.run_by_others or not (is_failing or reader.error is not None):
         return None
     promotion = seen.metadata.promotion
     if promotion is not None and not (is_failing and promotion.to == str(source)):  # a new source may fail, too

@@ -14,8 +14,9 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.parallel_apply import describe_serial
 from kingbus_node.dbserver.parallel_change import plan_end_of_write_sets, plan_restoration
-from kingbus_node.dbserver.parallel_safety import WRITE_SETS, Hazard, setting_hazard
+from kingbus_node.dbserver.parallel_safety import DOMAIN, FORMAT, WRITE_SETS, Hazard, setting_hazard
 from kingbus_node.failover.observation import Observation, may_change
+from kingbus_node.failover.parallel_hazards import source_settings
 from kingbus_node.failover.topology import Topology
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -38,7 +39,7 @@ def end_unsafe_parallel_apply(topology: Topology, leader_term: LeaderTerm) -> No
 
 def settings_to_end(seen: Observation) -> dict[Address, Hazard]:
     """Return the servers on which the leader is to end its own setting now, each with the reason."""
-    source = seen.status(seen.source)
+    source = source_settings(seen.status(seen.source), seen.metadata)
     if source is None or seen.why_not_source():  # a failover may be due, and must not wait for this
         return {}
     polled = {at: status for at in seen.polls if (status := seen.status(at)) is not None and not status.unfinished}
@@ -52,7 +53,7 @@ def settings_to_end(seen: Observation) -> dict[Address, Hazard]:
         if not status.dialect.is_mariadb:
             found[endpoint] = WRITE_SETS
         elif endpoint != seen.source and not status.stopping:  # a rejoin checks the threads of a former source
-            settings = source.parallel.binlog_format, source.parallel.domain, status.parallel.domain
+            settings = source[FORMAT], source[DOMAIN], status.parallel.domain
             if hazard := unsafe.get(endpoint) or setting_hazard(status.dialect, *settings):
                 found[endpoint] = hazard
     return found

@@ -24,6 +24,7 @@ from kingbus_node.dbserver.parallel_safety import (
     write_set_hazard,
 )
 from kingbus_node.store.metadata import Metadata, OpenStatements
+from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Text
@@ -42,13 +43,24 @@ def unsafe_apply(
     if source is not None and source.dialect.flavor is not dialect.flavor:
         return None
     if dialect.is_mariadb:
-        hazard = None if source is None else format_hazard(dialect, source.parallel.binlog_format)
+        settings = source_settings(source, metadata)
+        hazard = None if settings is None else format_hazard(dialect, settings[FORMAT])
         return hazard or (STATEMENTS if _may_get_statements(endpoint, metadata) else None)
     # Release 0.5.0 gave all servers write sets together. This one may have been away when they ended on the source.
     writer = source if source is not None and source.parallel.has_chosen_write_sets else replica
     if writer is replica and not replica.parallel.is_own:
         return None
     return write_set_hazard(writer.dialect, writer.parallel.binlog_format)
+
+
+def source_settings(source: PolledServer | None, metadata: Metadata) -> dict[str, str] | None:
+    """Return the source's `FORMAT` and `DOMAIN`: from its last poll, or in a standby from the log. None if unknown."""
+    if source is not None:
+        return {FORMAT: source.parallel.binlog_format, DOMAIN: source.parallel.domain}
+    stored = stored_variables(metadata) if metadata.settings.standby else None
+    if stored is None or FORMAT not in stored.global_values:
+        return None
+    return {name: str(stored.global_values.get(name, "")) for name in (FORMAT, DOMAIN)}
 
 
 def _may_get_statements(endpoint: Address, metadata: Metadata) -> bool:
@@ -109,9 +121,8 @@ def describe_serial_catch_up(replica: PolledServer) -> str:
 
 def source_log(state: LogState, source: PolledServer | None) -> SourceLog | None:
     """Describe a MariaDB source by its last poll, which is newer than the variables in the log."""
-    if source is None:
-        return None
-    return SourceLog.of(state, {FORMAT: source.parallel.binlog_format, DOMAIN: source.parallel.domain})
+    settings = source_settings(source, state.metadata)
+    return None if settings is None else SourceLog.of(state, settings)
 
 
 def why_slow(endpoint: Address, replica: PolledServer, source: PolledServer, state: LogState) -> Text:

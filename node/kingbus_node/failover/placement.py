@@ -20,19 +20,20 @@ def placement(
     seen: Observation, members: Sequence[MemberStatus], info_of: Callable[[str], Mapping[str, str]]
 ) -> Placement:
     """Return where the members and the managed servers run, and what the cluster survives."""
-    addresses = list(dict.fromkeys((seen.source, *seen.config.source.servers)))
+    own_source = () if seen.is_standby else (seen.source,)
+    addresses = list(dict.fromkeys((*own_source, *seen.config.source.servers)))
     nodes = [_node_evidence(seen, member, info_of(member.address)) for member in members]
-    servers = [_server_evidence(seen, address, nodes) for address in addresses if seen.is_managed]
+    servers = [_server_evidence(seen, address, nodes) for address in addresses if seen.manages_source]
     hosts = find_hosts([*nodes, *servers])
     participants = [
         *(_node(*facts) for facts in zip(members, nodes, hosts[: len(nodes)], strict=True)),
         *(_server(seen, *facts) for facts in zip(servers, hosts[len(nodes) :], strict=True)),
     ]
     judged = replace(
-        judge(participants, seen.config.source.failover.mode),
+        judge(participants, "off" if seen.is_standby else seen.config.source.failover.mode),
         unmatched=seen.config.placement.unmatched([*(node.address for node in nodes), *addresses]),
     )
-    if seen.is_managed and not seen.polls and not judged.is_at_risk:  # as right after an election
+    if seen.manages_source and not seen.polls and not judged.is_at_risk:  # as right after an election
         return replace(judged, survives="unknown", summary="the servers have not been polled yet", advice="")
     return judged
 

@@ -6,10 +6,13 @@ import contextlib
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from kingbus_node.api.failover import Step
+from kingbus_node.api.standby import Takeover
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, StillStopping
 from kingbus_node.dbserver.facts.access import AccessMode
@@ -18,6 +21,7 @@ from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_T
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.blocked_applier import BlockedApplier
+from kingbus_node.failover.end_of_writes import EndOfWrites
 from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.monitor import unapplied_gtids
@@ -29,8 +33,10 @@ from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
+from kingbus_node.source.settings import as_standby
 from kingbus_node.source.status import SourceState
-from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
+from kingbus_node.store.cluster_role import has_own_source_in_log
+from kingbus_node.store.metadata import Changes, FinishedPromotion, KnownSource, Metadata, Promotion, Writable
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -98,19 +104,41 @@ class PromotionRunner:
         target = Address.parse(request.to)
         try:
             with as_rejection():
-                if self._topology.source() == target:
+                if request.is_hand_over:
+                    self._hand_over(leader_term, request, progress)
+                elif self._topology.source() == target:
                     self.make_writable(leader_term, target, progress, request)
                 else:
                     self._check_current(leader_term, request)
                     self._promote(leader_term, request, target, progress)
         except CommandRejected as error:
-            if self._topology.source() == target and not self._blocks_rejoin():
+            if not request.is_hand_over and self._topology.source() == target and not self._blocks_rejoin():
                 raise  # it is already the source, so making it writable will be retried
             logger.error("promotion failed, %s remains the source: %s", self._topology.source(), error)
             self._topology.record(leader_term, {}, finished=request)
             progress.error = error
         else:
-            self._rejoin_old_source(leader_term, target, progress)
+            if not (request.is_takeover or request.is_hand_over):
+                self._rejoin_old_source(leader_term, target, progress)
+
+    def _hand_over(self, leader_term: LeaderTerm, request: Promotion, progress: Progress) -> None:
+        """Stop the source's writes as for a switchover, and then make the cluster a standby in one change of the log.
+
+        The source is listed as drained, so that it rejoins in every ``rejoin`` mode once there is another one.
+        """
+        topology = self._topology
+        source = progress.old_source = topology.source()
+        with self._switcher.lock.hold(f"{source} is handing over to {request.to}"):
+            if (old := self._connect_old_source(request, source)) is not None:
+                with topology.changing(source), old:
+                    self._stop_writes(leader_term, request, source, old, progress)
+            elif not (seen := topology.observe()).is_protected:
+                raise CommandRejected(seen.describe_loss(), advice=Message("First run ", suggest("source promote")))
+            if not topology.config.source.standby.endpoints:
+                raise CommandRejected("source.standby is missing from the leader's configuration")
+            with self._switcher.paused(leader_term):
+                topology.record(leader_term, partial(_as_standby, topology.config, request), finished=request)
+            self._ingest.resume()
 
     def _blocks_rejoin(self) -> bool:
         """Return whether the new source has failed too, and no server can replace it without a rejoin. That must wait
@@ -158,12 +186,19 @@ class PromotionRunner:
                     server.disable_semi_sync(self._topology.deadline())
                     if not is_repointing(target, seen.state):  # otherwise its node may hang
                         server.start_replication(self._topology.deadline())
-            progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
+            end_of_writes = None
+            if request.is_takeover:
+                end_of_writes = self._await_end_of_writes(leader_term, request, progress)
+                progress.is_switchover = end_of_writes is not None
+            else:
+                progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
             with self._switcher.paused(leader_term):
                 with progress.step(Stage.APPLY, target):
                     failed = source if progress.read_only_at is None else None
                     timeout = _CATCH_UP_TIMEOUT if progress.is_switchover else None
                     self._await_applied(leader_term, request, server, progress, timeout, failed)
+                if request.is_takeover:
+                    self._announce_takeover(leader_term, request, end_of_writes)
                 announced = announce_failover(
                     self._topology.observe(),
                     request,
@@ -173,6 +208,30 @@ class PromotionRunner:
                 )
                 self._topology.record(leader_term, announced)
                 self._switch_to(leader_term, request, server, progress, failed)
+
+    def _await_end_of_writes(
+        self, leader_term: LeaderTerm, request: Promotion, progress: Progress
+    ) -> EndOfWrites | None:
+        """Wait for the last commit of a standby's source. Return None if it is lost, and the user has accepted that."""
+        with progress.step(Stage.CONFIRM, request.to):
+            end_of_writes = EndOfWrites.find(self._topology, leader_term, request)
+        if end_of_writes is None:
+            progress.steps.pop()
+            return None
+        with progress.step(Stage.DRAIN, request.to):
+            end_of_writes.await_last_commit()
+        return end_of_writes
+
+    def _announce_takeover(
+        self, leader_term: LeaderTerm, request: Promotion, end_of_writes: EndOfWrites | None
+    ) -> None:
+        """Record the takeover, which counts once the switch has ended the standby. Call it while the reader pauses."""
+        is_confirmed = end_of_writes is not None and end_of_writes.confirm()
+        state = self._topology.state
+        from_cluster = bool(state.metadata.source.clusters) or has_own_source_in_log(state.metadata)
+        log_end = str(state.executed or "")
+        takeover = Takeover(int(runtime.time()), request.former, request.to, log_end, is_confirmed, from_cluster)
+        self._topology.record(leader_term, Metadata.takeover.to(takeover))
 
     def _try_switchover(
         self, leader_term: LeaderTerm, request: Promotion, source: Address, server: ManagedServer, progress: Progress
@@ -289,7 +348,7 @@ class PromotionRunner:
 
     def _has_recovered(self, failed: Address | None) -> bool:
         """Return whether the old source `failed` is back, with all of the log's transactions."""
-        if failed is None:
+        if failed is None or self._topology.is_standby:
             return False
         seen = self._topology.observe()
         has_lost_data = seen.why_not_source() or seen.why_source_doubted()
@@ -573,6 +632,22 @@ class PromotionRunner:
             self._topology.record(leader_term, lambda metadata: with_drained(metadata, old))
             server.fence(self._topology.deadline())
             return True
+
+
+def _as_standby(config: Config, request: Promotion, old: Metadata) -> Changes:
+    """Return the change with which a cluster whose source is fenced becomes a standby."""
+    known = {**old.known_sources, str(old.source.server_id): KnownSource(old.source.key, request.former)}
+    finished = FinishedPromotion(request.number, request.to, request.former, int(runtime.time()))
+    return (
+        Metadata.settings.to(as_standby(config, replace(old.settings, stopped=False, accept_missing="")))
+        | Metadata.last_promotion.to(finished)
+        | Metadata.known_sources.to(known)
+        | with_drained(old, Address.parse(request.former))
+        | Metadata.writable.to(False)
+        | Metadata.protected.to(())
+        | Metadata.semi_sync.to(False)
+        | Metadata.uncopied_accounts.to(())
+    )
 
 
 def _not_ready(target: Address, waiting: str) -> CommandRejected:

@@ -173,6 +173,9 @@ def rebuild_command(endpoint: Address, state: LogState) -> Suggestion:
 
 def _donor(state: LogState) -> str:
     """Return the server from which a suggested command copies the data, because there may be no backup."""
+    endpoints = state.metadata.settings.configured.get("endpoints")
+    if state.metadata.settings.standby and not state.metadata.source.clusters and isinstance(endpoints, list):
+        return str(endpoints[0])
     source = state.metadata.known_sources.get(str(state.metadata.source.server_id))
     return "SOURCE:PORT" if source is None else source.address
 

@@ -34,7 +34,7 @@ def release_source(topology: Topology, cluster: Cluster, managers: Sequence[Lead
     `managers`: the threads that change servers. The leader stops them for good.
     `deadline`: the `time.monotonic` at which to give up.
     """
-    if not topology.is_managed or cluster.is_new or topology.metadata.awaits_source:
+    if not topology.is_managed or topology.is_standby or cluster.is_new or topology.metadata.awaits_source:
         return
     term = cluster.term
 

@@ -39,7 +39,8 @@ def is_primary(config: Config, metadata: Metadata, server: str) -> bool:
     """Return whether applications should be routed to this server, according to the cluster metadata."""
     writable = metadata.writable
     is_writable = writable is None or (writable is not False and writable.server == server)
-    return is_writable and not metadata.awaits_source and server == str(settings.first_endpoint(config, metadata))
+    has_source = not metadata.awaits_source and not settings.is_standby(config, metadata)
+    return is_writable and has_source and server == str(settings.first_endpoint(config, metadata))
 
 
 def closing_route(config: Config, metadata: Metadata, source: Address) -> Changes:

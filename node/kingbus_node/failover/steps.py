@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
+from typing import Final
 
 from kingbus_node.api.failover import Step
 
@@ -14,6 +15,7 @@ class Stage(Enum):
     CHECK = "check {new}", "new", False
     CATCH_UP = "wait for {new} to catch up", "new", True
     READ_ONLY = "make {old} read-only", "old", True
+    CONFIRM = "confirm that {old} takes no writes", None, True
     DRAIN = "wait for its last transactions to reach the cluster", None, True
     APPLY = "wait for {new} to apply the whole log", "new", False
     PREPARE = "stop replication and enable semi-sync on {new}", "new", False
@@ -33,3 +35,8 @@ class Stage(Enum):
         names = {"old": str(old), "new": str(new)}
         server = None if self._server is None else names[self._server]
         return Step(self._text.format(**names), seconds, server, statements)
+
+
+PROMOTION_STAGES: Final = tuple(stage for stage in Stage if stage is not Stage.CONFIRM)
+TAKEOVER_STAGES: Final = tuple(stage for stage in Stage if stage not in (Stage.CATCH_UP, Stage.READ_ONLY, Stage.REJOIN))
+"""A standby cannot change its old source."""

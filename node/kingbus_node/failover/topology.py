@@ -20,6 +20,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.connections import Connections
+from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import down_after, node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
@@ -31,7 +32,7 @@ from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.settings import first_endpoint, managed_settings
+from kingbus_node.source.settings import effective_settings, first_endpoint, is_standby, managed_settings
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, Writable
 from kingbus_node.store.state import LogState
@@ -89,6 +90,7 @@ class Topology:
         self._host_silence: HostSilence | None = None
         self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
         self._behind_proxy: Address | None = None  # the source, if its crash cannot be seen
+        self._external = ExternalPoll()
         self._hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
         live.subscribe(self._on_reload)
@@ -123,11 +125,19 @@ class Topology:
     def is_polled(self) -> bool:
         return self.is_managed or self.config.source.failover.admin_user_file is not None
 
+    @property
+    def is_standby(self) -> bool:
+        return is_standby(self.config, self.metadata)
+
     def source(self) -> Address:
         return first_endpoint(self.config, self.metadata)
 
     def settings(self) -> SourceSettings:
         return managed_settings(self.config, self.metadata)
+
+    def source_settings(self) -> SourceSettings:
+        """Return the settings for a login to the source. A standby's own accounts must not be sent there."""
+        return effective_settings(self.config, self.metadata) if self.is_standby else self.settings()
 
     def manages(self, endpoint: Address) -> bool:
         """Return whether a server is the source, or is named in this node's file."""
@@ -245,6 +255,7 @@ class Topology:
             crashed_for=self._crashed_for(source, polls.get(source)),
             host_silence=silence if silence is not None and silence.source == source else None,
             is_behind_proxy=self._behind_proxy == source,
+            external=self._external,
         )
 
     def _crashed_for(self, source: Address, poll: LastPoll | None) -> float | None:
@@ -343,6 +354,10 @@ class Topology:
     def note_proxy(self, source: Address | None) -> None:
         """Remember the source that this node reaches through a proxy. None: it has a direct connection."""
         self._behind_proxy = source
+
+    def note_external(self, poll: ExternalPoll) -> None:
+        """Remember the last poll of the source in ``source.standby``."""
+        self._external = poll
 
     def note_outage(self, outage: Outage) -> None:
         """Remember the latest answers of the nodes and a candidate about a source that sends nothing."""

@@ -43,7 +43,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.suggestions import suggest
@@ -165,6 +165,9 @@ class SourceSwitcher:
         """
         configured = self._config.source
         metadata = self._log.state.metadata
+        if settings.is_standby(self._config, metadata):
+            self._refuse_other_external_source(changes)
+            return
         if configured.failover.mode == "off" or (metadata.writable is False and metadata.settings.stopped):
             return
         current = settings.first_endpoint(self._config, metadata)
@@ -179,6 +182,18 @@ class SourceSwitcher:
             # One summary, because `remedy` may begin with a host name, which would count as advice in lower case.
             summary = f"source.failover is on, and a switch would leave {current} writable. "
             raise CommandRejected(Message(summary, remedy, ", or set source.failover.mode to off first"))
+
+    def _refuse_other_external_source(self, changes: Mapping[str, Json]) -> None:
+        """Reject a standby's switch to a server that its file does not name. One that it names may need a switch too,
+        as after a purge.
+        """
+        named = changes.get("endpoints")
+        listed = self._config.source.standby.endpoints
+        if not isinstance(named, list) or any(Address.parse(str(one), MYSQL_PORT) not in listed for one in named):
+            raise CommandRejected(
+                "a standby reads from the servers in source.standby.endpoints",
+                advice=Message("Change that setting. To promote one of its own, run ", suggest("source take-over")),
+            )
 
     def _settings_after(self, changes: Mapping[str, Json]) -> SourceSettings:
         switched = settings.after_switch(self._config, self._log.state.metadata, changes)

@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, 
 
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, SavedErrant
 from kingbus_node.api.placement import Place
+from kingbus_node.api.standby import Takeover
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
@@ -187,6 +188,10 @@ class Promotion:
     former: str
     accept_loss: bool = field(default=False, metadata={"key": "lossy"})  # even of commits that clients saw succeed
     automatic: bool = False
+    # The next three are about a standby: see `failover.takeover`. Either `former` or `to` belongs to someone else.
+    is_takeover: bool = field(default=False, metadata={"sparse": True})
+    application_stopped: bool = field(default=False, metadata={"sparse": True})  # says the user who takes over
+    is_hand_over: bool = field(default=False, metadata={"sparse": True})
 
 
 class FinishedPromotion(NamedTuple):
@@ -359,6 +364,7 @@ class Metadata(Mapping[str, Json]):
 
     # A standby: see `failover.standby`
     uncopied_accounts: Key[Sequence[str]] = Key("uncopied_accounts", ())  # of its source, as the last fill has found
+    takeover: Key[Takeover | None] = Key("takeover", None)  # the last; recorded just before the standby ends
 
     # Where each pod runs, by the host name in its address, as the operator reports it
     places: Key[Mapping[str, Place]] = Key("places", {})

@@ -20,8 +20,8 @@ VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, a
 # fmt: off
 NODE_VARIABLES: Final = frozenset((
     # Identity
-    "hostname", "kingbus_clusters", "license", "port", "protocol_version", "report_host", "report_port", "server_id",
-    "server_uid", "server_uuid", "version", "version_comment",
+    "hostname", "kingbus_clusters", "kingbus_role", "license", "port", "protocol_version", "report_host",
+    "report_port", "server_id", "server_uid", "server_uuid", "version", "version_comment",
     # Role
     "log_bin", "log_bin_basename", "log_replica_updates", "log_slave_updates", "offline_mode", "performance_schema",
     "read_only", "rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled", "super_read_only",

@@ -38,7 +38,7 @@ class Route:
 
 def current_route(config: Config, metadata: Metadata, *, writable: bool) -> Route:
     """Return the route to the source, or raise `UnavailableError`. `writable` is False if failover has fenced it."""
-    if not writable and config.source.failover.mode != "off":
+    if not writable and config.source.failover.mode != "off" and not settings.is_standby(config, metadata):
         raise UnavailableError("the source is fenced, and no other server has been promoted yet")
     if not metadata.source.identity:
         raise UnavailableError("the cluster has not reached its source yet")

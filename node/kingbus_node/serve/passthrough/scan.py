@@ -28,6 +28,7 @@ NODE_VARIABLES: Final = frozenset(
         "port",
         "gtid_purged",
         "kingbus_clusters",
+        "kingbus_role",
         "rpl_semi_sync_master_enabled",
         "rpl_semi_sync_source_enabled",
         *(variable.name for variable in SERVED_FILES),

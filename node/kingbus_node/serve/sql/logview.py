@@ -15,6 +15,7 @@ from kingbus_node.serve.settings import ServedRetention, ServeOptions
 from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.cluster_role import ClusterRole
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
@@ -103,6 +104,11 @@ class LogView:
     def clusters(self) -> str:
         """The `cluster_chain`. A cluster that finds its own id there refuses to replicate from this node."""
         return cluster_chain(self._reader.metadata())
+
+    @property
+    def role(self) -> str:
+        """The `ClusterRole`, from which a standby learns that this cluster has handed over."""
+        return ClusterRole.of(self._reader.metadata()).to_text()
 
     def uptime(self) -> int:
         return int(time.monotonic() - self._started)

@@ -119,8 +119,9 @@ OWN: Final = (
     _g("report_host", None),
     _g("report_port", lambda view: view.port, Availability.AS_SOURCE),
     _g("protocol_version", 10),
-    # Kingbus only: see `LogView.clusters`.
+    # Kingbus only: see `LogView.clusters` and `LogView.role`.
     _g("kingbus_clusters", lambda view: view.clusters),
+    _g("kingbus_role", lambda view: view.role),
     # Role
     _g("log_bin", True),
     _g("log_replica_updates", True, Availability.MYSQL),

@@ -1,0 +1,111 @@
+"""Reads the state of a standby's source, with an account that may only replicate. Functions raise ServerError."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.table_map import DEFINITION_AT, mapped_name
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.walk import LoggedEvent, walk_events
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.short_dump import short_dump
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.events import list_events
+from kingbus_node.dbserver.facts.channels import read_running_sources
+from kingbus_node.dbserver.facts.group import read_group
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.facts.variables import read_variable, read_variables
+from kingbus_node.dbserver.provider_objects import is_provider_object
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole
+
+_DUMP_TIMEOUT: Final = 5.0
+_TRANSACTION_BOUNDS: Final = (b"BEGIN", b"COMMIT")
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalServer:
+    """A database server that someone else runs."""
+
+    identity: ServerIdentity
+    gtids: ServerGtids  # read last, so they have every commit from before it became read-only
+    is_read_only: bool
+    refuses_administrators: bool  # not even they can write
+    is_replica: bool  # or a member of a group, so it gets commits although it is read-only
+    scheduler_on: bool
+    enabled_events: frozenset[str]  # those that the account can see
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalCluster:
+    """Another Kingbus cluster."""
+
+    identity: ServerIdentity
+    gtids: ServerGtids  # read last, so they have every commit from before a hand-over
+    role: ClusterRole
+    chain: tuple[str, ...]  # its own id, and those of the clusters that it reads from
+
+
+External = ExternalServer | ExternalCluster
+
+
+def read_external(server: Queries) -> External:
+    identity = read_identity(server)
+    if chain := read_variable(server, "kingbus_clusters"):
+        role = ClusterRole.parse(read_variable(server, ROLE_VARIABLE))
+        return ExternalCluster(identity, read_gtids(server), role, tuple(chain.split(",")))
+    variables = read_variables(server, ("read_only", "super_read_only", "event_scheduler"))
+    group = read_group(server)
+    is_replica = bool(read_running_sources(server)) or (group is not None and group.is_online)
+    events = _enabled_events(server)
+    return ExternalServer(
+        identity,
+        read_gtids(server),
+        is_read_only=variables["read_only"] != "OFF",
+        refuses_administrators=variables.get("super_read_only") == "ON" or variables["read_only"] == "NO_LOCK_NO_ADMIN",
+        is_replica=is_replica,
+        scheduler_on=variables.get("event_scheduler") == "ON",
+        enabled_events=events,
+    )
+
+
+def _enabled_events(server: Queries) -> frozenset[str]:
+    with contextlib.suppress(QueryError, Refused):  # MariaDB's event table may be locked, corrupt or disabled
+        events = list_events(server, "STATUS = 'ENABLED'", server.dialect.brief_query_prefix)
+        return frozenset(event.name for event in events)
+    return frozenset()
+
+
+def has_commits_after(connection: ServerConnection, gtids: ExecutedSet) -> bool:
+    """Return whether a server's binlog has more after `gtids` than its provider's heartbeats. This closes `connection`.
+
+    A provider goes on logging those when the server is read-only. Anything that cannot be read counts as a commit.
+    """
+    with short_dump(connection, gtids, timeout=_DUMP_TIMEOUT) as dump:
+        events = walk_events((bytes(event) for event, _ in dump.events()), (EventType.TABLE_MAP, *STATEMENT_EVENTS))
+        try:
+            return not all(map(_is_harmless, events))
+        except BinlogError:
+            return True
+
+
+def _is_harmless(event: LoggedEvent) -> bool:
+    """Return whether an event changes nothing but a provider's own tables."""
+    if event.type == EventType.TABLE_MAP:
+        return _is_providers(mapped_name(event.head[DEFINITION_AT:]))
+    statement = Statement.read(event.reader)
+    if statement.data in _TRANSACTION_BOUNDS:
+        return True
+    changes = changed_tables(statement)
+    return bool(changes) and all(_is_providers(change.table) for change in changes)
+
+
+def _is_providers(name: TableName) -> bool:
+    return name.database is not None and name.table is not None and is_provider_object(name.database, name.table)

@@ -1,0 +1,20 @@
+"""The last poll of a standby's source, as a part of the `Observation`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kingbus_node.dbserver.external_source import External
+from kingbus_node.failover.applied_lag import AppliedLag
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalPoll:
+    """It has neither `found` nor `error` until the first poll has ended."""
+
+    endpoint: Address | None = None  # the one that has answered
+    found: External | None = None
+    error: str = ""
+    quiet_since: float = 0.0  # when a poll first showed the GTIDs of `found`, as `time.monotonic`
+    log_lag: AppliedLag = field(default_factory=AppliedLag)  # how far the log is behind it

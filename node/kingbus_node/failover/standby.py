@@ -1,0 +1,184 @@
+"""Pure functions that decide from one `Observation` whether a standby can take over from its source.
+
+A standby reads a source that belongs to someone else. It cannot fence that source, so the takeover rests on evidence:
+
+1. The source is read-only, or is a Kingbus cluster that has handed over. A source that is only quiet may have a client
+   that writes now and then, so that counts only if the user says that the application has been stopped.
+2. Unless the source refuses every write, it must commit nothing for `QUIET_SECONDS`.
+3. The log has all its commits, and it has made no further one just before the switch.
+
+Two clusters that take over from each other at the same time both refuse: each records its promotion first, and then
+asks the other, which counts as taking writes from that moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.api.standby import OldSourceState, Standby
+from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
+from kingbus_node.failover.choice import catch_up_seconds
+from kingbus_node.failover.decisions import requested_target
+from kingbus_node.failover.log_lag import log_lag
+from kingbus_node.failover.monitor import MAX_LAG
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.protection import why_no_failover
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.cluster_role import Role
+from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import mention, suggest
+
+QUIET_SECONDS: Final = 2.0
+
+
+def why_writes_go_on(seen: Observation, found: External, *, application_stopped: bool) -> Text:
+    """Return why the source may still take writes, and what to do; or ''."""
+    source = seen.source
+    if isinstance(found, ExternalCluster):
+        if _is_own_standby(seen, found):
+            return ""
+        if found.role.role is not Role.HANDED_OVER and not application_stopped:
+            hand_over = mention("source hand-over")
+            return Message(f"the cluster at {source} still takes writes: run ", hand_over, " in that cluster first")
+    elif found.is_replica and not application_stopped:
+        return (
+            f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
+            "add --application-stopped"
+        )
+    elif not found.is_read_only and not application_stopped:
+        return (
+            f"{source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
+            "If you have stopped every client instead, add --application-stopped"
+        )
+    if found.identity.key != source_identity(seen.state):
+        return f"the server that answers at {source} is not the one that the cluster has last read from: try again"
+    return ""
+
+
+def read_only_statement(seen: Observation) -> str:
+    is_mariadb = seen.metadata.source.flavor == "mariadb"
+    return "SET GLOBAL read_only = ON" if is_mariadb else "SET GLOBAL super_read_only = ON"
+
+
+def _is_own_standby(seen: Observation, found: ExternalCluster) -> bool:
+    """Return whether this cluster has handed over to one that has not taken over, and so may take its source back."""
+    return found.role.role is Role.STANDBY and seen.metadata.cluster_uuid in found.chain
+
+
+def refuses_all_writes(seen: Observation, found: External) -> bool:
+    if isinstance(found, ExternalCluster):
+        return found.role.role is Role.HANDED_OVER or _is_own_standby(seen, found)
+    return found.refuses_administrators and not found.is_replica
+
+
+def describe_unreachable(seen: Observation, error: object) -> Message:
+    return Message(
+        f"cannot confirm that {seen.source} has ended its writes: {error}. If it is lost, run ",
+        suggest("source take-over", "--accept-loss"),
+    )
+
+
+def choose_target(seen: Observation, wanted: Address | None, *, accept_loss: bool) -> Address:
+    """Return the server that a takeover would promote. Raises CommandRejected."""
+    if seen.state.executed is None:
+        raise CommandRejected(f"the cluster has read nothing from {seen.source} yet")
+    if why := why_no_failover(seen.state):
+        raise CommandRejected(why)
+    if not seen.polls:
+        raise CommandRejected("the leader has not checked the database servers yet: try again")
+    return requested_target(seen, wanted, accept_loss=accept_loss)
+
+
+def lag_obstacles(seen: Observation, target: Address) -> Iterator[Text]:
+    """Yield why the application would wait too long for `target`, if it stopped writing now."""
+    if (behind := log_lag(seen).at_least) >= MAX_LAG:
+        yield f"the cluster is at least {behind:.0f} s behind {seen.source}: let it catch up"
+    poll = seen.poll(target)
+    if poll.is_behind or (catch_up_seconds(poll) or 0.0) >= MAX_LAG:
+        yield f"{target} needs more than {MAX_LAG:g} s to apply the log: let it catch up"
+
+
+def standby_status(seen: Observation) -> Standby:
+    """Return the state of a standby. It is ready if only the end of the source's writes is missing."""
+    external = seen.external
+    target = None
+    obstacles: list[Text] = []
+    try:
+        target = choose_target(seen, None, accept_loss=False)
+        obstacles += lag_obstacles(seen, target)
+    except CommandRejected as error:
+        obstacles.append(Message(error))
+    waiting_for: Text = ""
+    if external.found is not None:
+        waiting_for = why_writes_go_on(seen, external.found, application_stopped=False)
+    elif external.error:
+        obstacles.append(describe_unreachable(seen, external.error))
+    else:
+        obstacles.append(f"the leader has not checked {seen.source} yet")
+    return Standby(
+        source=str(seen.source),
+        source_state=_source_state(seen),
+        ready=not obstacles,
+        obstacles=obstacles,
+        next_source=None if target is None else str(target),
+        lag_seconds=_lag_seconds(seen, target),
+        uncopied_accounts=seen.metadata.uncopied_accounts,
+        take_over_requested=seen.config.source.standby.take_over,
+        waiting_for=waiting_for,
+    )
+
+
+def _source_state(seen: Observation) -> OldSourceState:
+    found = seen.external.found
+    if found is None:
+        return "unreachable" if seen.external.error else "unknown"
+    is_read_only = found.is_read_only if isinstance(found, ExternalServer) else refuses_all_writes(seen, found)
+    return "read-only" if is_read_only else "writable"
+
+
+def _lag_seconds(seen: Observation, target: Address | None) -> float | None:
+    """Return a lower bound on how far the next source, or else the log, is behind the source; None if unknown."""
+    of_log = log_lag(seen)
+    if not of_log.is_bounded and of_log.at_least < MAX_LAG:
+        return None
+    return round(max(of_log.at_least, 0.0 if target is None else seen.poll(target).lag.at_least), 1)
+
+
+# Scheduled events
+
+
+def event_changes(seen: Observation, found: External) -> Changes:
+    """Return the change that records which scheduled events a takeover starts: those known to run at the source."""
+    if isinstance(found, ExternalCluster):
+        scheduler_on, disabled = found.role.event_scheduler, set(found.role.disabled_events)
+    else:
+        # MySQL may stop its scheduler when it becomes read-only.
+        scheduler_on = found.scheduler_on or (found.is_read_only and seen.metadata.event_scheduler)
+        disabled = (_copied_events(seen) | {*seen.metadata.disabled_events}) - found.enabled_events
+    return Metadata.event_scheduler.to(scheduler_on) | Metadata.disabled_events.to(sorted(disabled))
+
+
+def _copied_events(seen: Observation) -> set[str]:
+    """Return the events on the cluster's own servers, where all of them are disabled."""
+    polled = (poll.status for poll in seen.polls.values() if poll.status is not None)
+    return {name for status in polled for name in status.disabled_events or ()}
+
+
+def starting_events(seen: Observation) -> list[str]:
+    """Return the scheduled events that would begin to run after a takeover."""
+    if not seen.metadata.event_scheduler:
+        return []
+    return sorted(_copied_events(seen) - {*seen.metadata.disabled_events})
+
+
+def takeover_warnings(seen: Observation) -> Iterator[Text]:
+    """Yield what an application may miss on the new source."""
+    if accounts := seen.metadata.uncopied_accounts:
+        yield f"these accounts of {seen.source} cannot log in to the new source as before: {list_some(accounts)}"
+    if disabled := seen.metadata.disabled_events:
+        yield f"these events stay disabled, as they are disabled or not visible on {seen.source}: {list_some(disabled)}"

@@ -1,0 +1,235 @@
+"""The commands that change a cluster's role: the takeover by a standby, and the hand-over that makes a cluster one.
+
+Both are promotions: they are recorded first, and any leader can finish them. `promotion` has their steps.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from kingbus_node.api.failover import PromotionResult, Step
+from kingbus_node.api.standby import HandOverResult, Takeover, TakeoverResult
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.external_source import External, ExternalServer
+from kingbus_node.failover.external_watch import first_external, poll_external
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.standby import (
+    choose_target,
+    describe_unreachable,
+    lag_obstacles,
+    read_only_statement,
+    refuses_all_writes,
+    standby_status,
+    starting_events,
+    takeover_warnings,
+    why_writes_go_on,
+)
+from kingbus_node.failover.steps import TAKEOVER_STAGES
+from kingbus_node.failover.topology import Topology
+from kingbus_node.store.cluster_role import Role
+from kingbus_node.store.metadata import Promotion
+from kingbus_node.util import runtime
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.suggestions import mention, suggest
+
+logger = logging.getLogger(__name__)
+
+_PAGE: Final = "docs/tasks/move-a-database.md"
+_RETRY_AFTER: Final = 5.0
+"""Seconds between two attempts of ``source.standby.take_over``, each of which pauses the reader for a moment."""
+
+RunPromotion = Callable[[Promotion], PromotionResult]
+"""Requests a promotion, or joins the running one if that has its number, and waits for the result."""
+
+
+class RoleChanges:
+    """The commands are thread-safe, and raise CommandRejected. One thread calls `take_over_if_requested`."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        run_promotion: RunPromotion,
+        request_promotion: Callable[[LeaderTerm, Promotion, str], object],
+    ) -> None:
+        self._topology = topology
+        self._run_promotion = run_promotion
+        self._request_promotion = request_promotion
+        self._retry_at = 0.0
+
+    def take_over(
+        self, to: str | None, *, accept_loss: bool, application_stopped: bool, dry_run: bool
+    ) -> TakeoverResult:
+        """Promote a server of a standby. A repeated command joins or reports the earlier takeover."""
+        seen = self._topology.observe_for_promotion()
+        running = seen.metadata.promotion
+        takeover = seen.metadata.takeover
+        is_unfinished = running is not None and running.is_takeover
+        if not seen.is_standby and not (is_unfinished and not dry_run):
+            if takeover is None:
+                raise CommandRejected("this cluster is no standby", advice=f"See {_PAGE}")
+            return TakeoverResult(takeover.former, takeover.to, log_end=takeover.log_end, already_done=True)
+        wanted = None if to is None else self._topology.resolve(to)
+        if dry_run:
+            return self._dry_run(seen, wanted, accept_loss=accept_loss, application_stopped=application_stopped)
+        events = starting_events(seen)
+        warnings = [*takeover_warnings(seen)]
+        # With --accept-loss, a new request replaces one that waits in vain.
+        if running is None or (seen.is_standby and accept_loss and not running.accept_loss):
+            target = choose_target(seen, wanted, accept_loss=accept_loss)
+            running = Promotion(
+                0, str(target), str(seen.source), accept_loss, is_takeover=True, application_stopped=application_stopped
+            )
+        found = seen.external.found
+        result = self._run_promotion(running)
+        seen = self._topology.observe()
+        takeover = seen.metadata.takeover
+        if takeover is None:
+            raise CommandRejected("the cluster has handed over again", advice=Message("See ", suggest("status")))
+        return TakeoverResult(
+            takeover.former,
+            takeover.to,
+            result.steps,
+            warnings=[*result.warnings, *warnings],
+            events=events,
+            log_end=takeover.log_end,
+            next_steps=[*_next_steps(seen, takeover, found)],
+        )
+
+    def _dry_run(
+        self, seen: Observation, wanted: Address | None, *, accept_loss: bool, application_stopped: bool
+    ) -> TakeoverResult:
+        obstacles: list[Text] = []
+        steps: list[Step] = []
+        target = None
+        try:
+            target = choose_target(seen, wanted, accept_loss=accept_loss)
+            obstacles += [] if accept_loss else lag_obstacles(seen, target)
+            steps = [stage.step(seen.source, target) for stage in TAKEOVER_STAGES]
+        except CommandRejected as error:
+            obstacles.append(Message(error))
+        warnings = [*takeover_warnings(seen)]
+        try:
+            if why := why_writes_go_on(seen, self._ask_external(), application_stopped=application_stopped):
+                obstacles.append(why)
+        except ServerError as error:
+            if accept_loss:
+                warnings.append(f"{seen.source} cannot be reached, so its commits after the log's end would be lost")
+            else:
+                obstacles.append(describe_unreachable(seen, error))
+        return TakeoverResult(
+            str(seen.source),
+            None if target is None else str(target),
+            steps,
+            obstacles,
+            warnings,
+            starting_events(seen),
+            str(seen.state.executed or ""),
+        )
+
+    def _ask_external(self) -> External:
+        with first_external(self._topology) as connection:
+            return poll_external(connection)
+
+    def take_over_if_requested(self, leader_term: LeaderTerm) -> None:
+        """Request the takeover that ``source.standby.take_over`` asks for, once nothing prevents it."""
+        seen = self._topology.observe()
+        if not seen.config.source.standby.take_over or runtime.monotonic() < self._retry_at:
+            return
+        standby = standby_status(seen)
+        if not standby.ready or standby.waiting_for or standby.next_source is None:
+            return
+        self._retry_at = runtime.monotonic() + _RETRY_AFTER
+        logger.warning("%s takes no writes, and source.standby.take_over is set: taking over", seen.source)
+        promotion = Promotion(0, standby.next_source, standby.source, is_takeover=True)
+        self._request_promotion(leader_term, promotion, "source.standby.take_over")
+
+    def hand_over(self, *, dry_run: bool) -> HandOverResult:
+        """Fence the source, and make the cluster a standby of ``source.standby``. A repeated command does no harm."""
+        seen = self._topology.observe_for_promotion()
+        standby = seen.config.source.standby
+        last = seen.metadata.last_promotion
+        if seen.is_standby:
+            former = "" if last is None else last.former
+            return HandOverResult(former, str(seen.source), str(seen.state.executed or ""), already_done=True)
+        if not standby.endpoints:
+            raise CommandRejected("source.standby does not name the cluster to hand over to", advice=f"See {_PAGE}")
+        if standby.take_over:
+            raise CommandRejected(
+                "source.standby.take_over is set, so this cluster would take over again", advice="Remove it first"
+            )
+        seen.require_gtids()
+        running = seen.metadata.promotion
+        if running is not None and not running.is_hand_over:
+            raise CommandRejected("a promotion is in progress: try again when it has finished")
+        to = standby.endpoints[0]
+        try:
+            found = self._ask_external()
+        except ServerError as error:
+            advice = "Nothing was changed. Check source.standby"
+            raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
+        warnings = [*_check_successor(self._topology.observe(), to, found)]
+        if not dry_run:
+            result = self._run_promotion(running or Promotion(0, str(to), str(seen.source), is_hand_over=True))
+            warnings = [*result.warnings, *warnings]
+        return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings)
+
+
+def _check_successor(seen: Observation, to: Address, found: External) -> Iterator[Text]:
+    """Raise CommandRejected unless `found` can go on from this cluster's log. Yield what remains to be done there."""
+    is_same_flavor = found.gtids.executed.flavor is seen.state.flavor
+    if not is_same_flavor or (seen.state.executed and not compare(found.gtids, seen.state).shares_history()):
+        raise CommandRejected(f"{to} has none of this cluster's transactions", advice="Check source.standby.endpoints")
+    if isinstance(found, ExternalServer):
+        if not found.is_replica:
+            raise CommandRejected(f"{to} is not replicating", advice=f"Make it a replica of this cluster: see {_PAGE}")
+        yield f"no server takes writes until you have let {to} catch up, reset its replication, and made it writable"
+    elif found.role.role is Role.STANDBY and seen.metadata.cluster_uuid in found.chain:
+        yield Message("no server takes writes until you run ", mention("source take-over"), f" in the cluster at {to}")
+    elif found.role.role is not Role.PRIMARY or seen.metadata.cluster_uuid in found.chain:
+        raise CommandRejected(f"the cluster at {to} is not a standby of this one", advice=f"See {_PAGE}")
+
+
+def _next_steps(seen: Observation, takeover: Takeover, found: External | None) -> Iterator[Text]:
+    """Yield how to keep the old source from taking writes, and how to prepare the way back."""
+    former = takeover.former
+    is_cluster = takeover.from_cluster
+    if not takeover.confirmed:
+        yield f"The log ends at {takeover.log_end or 'its start'}. Whatever {former} has committed after that is lost."
+        yield (
+            "The old site does not know of this takeover, and comes back writable. Before its network returns, stop "
+            "the applications there, and close its database port to them."
+        )
+        if is_cluster:
+            yield Message("As soon as you reach it, run ", mention("source hand-over"), " in its cluster.")
+            return
+    elif is_cluster:
+        return
+    if not isinstance(found, ExternalServer) or not refuses_all_writes(seen, found):
+        yield f"Keep {former} from taking writes: run {read_only_statement(seen)} there."
+    yield f"Make {former} read-only in its own configuration too, or a restart opens it again."
+    yield Message(
+        f"To be able to go back, make {former} a replica of this cluster. Create a user with ",
+        suggest("users add", "way_back"),
+        f", and run there, with that user's password: {_replication_statements(seen)}",
+    )
+
+
+def _replication_statements(seen: Observation) -> str:
+    node = next((at for at, is_up in sorted(seen.nodes.items(), key=str) if is_up), Address("NODE", 3306))
+    if seen.metadata.source.flavor == "mariadb":
+        return (
+            f"SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; CHANGE MASTER TO MASTER_HOST = '{node.host}', "
+            f"MASTER_PORT = {node.port}, MASTER_USER = 'way_back', MASTER_PASSWORD = 'PASSWORD', "
+            "MASTER_USE_GTID = slave_pos; START SLAVE;"
+        )
+    return (
+        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{node.host}', SOURCE_PORT = {node.port}, "
+        "SOURCE_USER = 'way_back', SOURCE_PASSWORD = 'PASSWORD', SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; "
+        "START REPLICA;"
+    )

@@ -1,0 +1,57 @@
+"""Whether a cluster takes writes, as it tells its standbys in a system variable. Only the log is needed for that.
+
+The value is JSON, and is read by other releases: add fields, and change none.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Final
+
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.util.typed_json import decode, encode
+
+ROLE_VARIABLE: Final = "kingbus_role"
+
+
+class Role(StrEnum):
+    PRIMARY = auto()  # it has a source of its own, or is in the middle of a takeover
+    HANDED_OVER = auto()  # it has fenced its source, has all its commits, and has read nothing from another one yet
+    STANDBY = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterRole:
+    """A cluster's role, and what a standby cannot read from the servers behind it."""
+
+    role: Role
+    event_scheduler: bool = False
+    disabled_events: Sequence[str] = ()
+    server_ids: Sequence[str] = ()  # of its past and present sources
+
+    @classmethod
+    def of(cls, metadata: Metadata) -> ClusterRole:
+        role = Role.PRIMARY
+        if metadata.settings.standby and metadata.promotion is None:
+            role = Role.HANDED_OVER if has_own_source_in_log(metadata) else Role.STANDBY
+        return cls(role, metadata.event_scheduler, metadata.disabled_events, sorted(metadata.known_sources))
+
+    @classmethod
+    def parse(cls, text: str | None) -> ClusterRole:
+        """A cluster that does not state a known role counts as one that takes writes."""
+        try:
+            parsed: ClusterRole = decode(cls, json.loads(text or "null"))
+        except (TypeError, ValueError):
+            return cls(Role.PRIMARY)
+        return parsed
+
+    def to_text(self) -> str:
+        return json.dumps(encode(self))
+
+
+def has_own_source_in_log(metadata: Metadata) -> bool:
+    """Return whether the log's newest data is from a server that this cluster has managed as its source."""
+    return any(known.identity == metadata.source.key for known in metadata.known_sources.values())
