@@ -74,7 +74,7 @@ def test_clusters_change_roles_without_losing_a_commit(request, pool, release, c
     source = primary.source()
     assert ledger.lost_commits(source) == []
     assert source.sql("SELECT * FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == []
-    for server in servers:
+    for server in set(servers) - {source}:
         wait_caught_up(source, server)
         assert differences(source, server) == []
     for site in (primary, standby):
