@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
 import click
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
@@ -155,7 +157,8 @@ def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str]
     backups. For those, use `kingbus verify` (a node's disk), `kingbus archive verify` (object storage) or `kingbus
     backup verify` (a test restore).
     """
-    if options["clears_mark"] and options["against"] is not None:
+    # A standby of another cluster can be compared only with a server of that cluster.
+    if options["clears_mark"] and options["against"] is not None and not _is_standby(job.client):
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
     with needs_node_extra():
         from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
@@ -170,6 +173,12 @@ def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str]
         sys.exit(EXIT_CODES[Outcome.INCOMPLETE])
     print_verdict(server, result.against, result.verdict, form)
     sys.exit(EXIT_CODES[result.verdict.outcome])
+
+
+def _is_standby(client: AdminClient) -> bool:
+    with suppress(AdminError):
+        return client.status(local=True).is_standby
+    return False
 
 
 @replicas.command("list")

@@ -16,6 +16,11 @@ _PATTERN: Final = re.compile(
     r"|innodb\\?_memcache\.(cache\\?_policies|config\\?_options)",
     re.ASCII,
 )
+ANY_PROVIDER_TABLE: Final = (
+    *(rf"mysql.{prefix}\_%" for prefix in _PREFIXES.split("|")),
+    *(r"mysql.\_\_%", "mysql.heartbeat"),
+)
+"""The patterns for replicate_wild_ignore_table that match the tables of all providers."""
 _ACCOUNT: Final = re.compile(
     r"rds(admin|repladmin\w*|proxyadmin|_superuser_role)|AWS_\w+_ACCESS|azure_superuser|cloudsql\w+"
 )

@@ -43,6 +43,7 @@ class Job(Flag):
     VERIFY_DEFINITIONS = auto()  # compare its views, triggers and events too
     ALTER_ACCOUNT = auto()  # change a password, besides `ATTACH`
     CHANGE_CHANNEL = auto()  # change the password with which it replicates
+    EXTERNAL = auto()  # besides a job that only reads: it belongs to someone else, and may hide its accounts
 
     @classmethod
     def dumping(cls, *, by_position: bool) -> Job:
@@ -70,7 +71,7 @@ class _Need(NamedTuple):
 def missing_privileges(grants: Grants, dialect: Dialect, job: Job) -> list[str]:
     """Return the privileges for whose lack the job is refused."""
     if not job.changes_server:
-        grants = _without_harmless_revokes(grants)
+        grants = _without_harmless_revokes(grants, job)
     return list(dict.fromkeys(need.privilege for need in _required(dialect, job) if not need.is_met(grants)))
 
 
@@ -109,12 +110,13 @@ def privilege_refusal(
     return OperationError(f"{problem}. Use another account, or as an administrator {remedy}", Reason.PRIVILEGES)
 
 
-def _without_harmless_revokes(grants: Grants) -> Grants:
+def _without_harmless_revokes(grants: Grants, job: Job) -> Grants:
     """Drop the partial revokes with which providers guard the server's own schemas, and which hide nothing of use."""
+    harmless = ("sys.*", "mysql.*") if Job.EXTERNAL in job else ("sys.*",)
     revoked = (
         replace(one, privileges=one.privileges & {"SELECT", ALL}) if one.scope == "mysql.*" else one
         for one in grants.revoked
-        if one.scope != "sys.*"
+        if one.scope not in harmless
     )
     return replace(grants, revoked=tuple(revoked))
 

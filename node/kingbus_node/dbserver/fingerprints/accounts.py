@@ -25,7 +25,7 @@ _GRANT_TABLES: Final = (
     *(_GrantTable(name, Part.ROLES) for name in ("roles_mapping", "default_roles")),
     _GrantTable("role_edges", Part.ROLES, "to_user", "to_host"),
 )
-_BUILT_IN: Final = ("mysql.sys", "mysql.session", "mysql.infoschema", "mariadb.sys")
+BUILT_IN_USERS: Final = ("mysql.sys", "mysql.session", "mysql.infoschema", "mariadb.sys")
 """The users at localhost that belong to the server's release."""
 _HISTORY: Final = frozenset({"timestamp", "grantor", "password_last_changed", "version_id"})
 """The fields that say when and by whom an account was changed."""
@@ -40,7 +40,7 @@ def read_accounts(server: Queries, scope: Scope) -> Iterator[tuple[ObjectName, F
     # Where global_priv exists, mysql.user is a view of it.
     main = _GrantTable("global_priv" if "global_priv" in existing else "user", Part.LOGIN)
     for name, fields in _rows(server, main):
-        if scope(name) and not (name.name in _BUILT_IN and name.host == "localhost"):
+        if scope(name) and not (name.name in BUILT_IN_USERS and name.host == "localhost"):
             fields |= json.loads(str(fields.pop("priv", None) or "{}"), parse_int=str)
             if fields.get("password_last_changed") == "0":  # MariaDB's form of PASSWORD EXPIRE
                 fields["password_expired"] = "Y"

@@ -12,10 +12,14 @@ from kingbus_node.dbserver.fingerprints.tables import Catalog, for_each_table
 
 
 def take_fingerprints(
-    snapshot: Snapshot, scope: Scope = everything, on_table: Callable[[ObjectName, Fingerprint], None] = lambda *_: None
+    snapshot: Snapshot,
+    scope: Scope = everything,
+    on_table: Callable[[ObjectName, Fingerprint], None] = lambda *_: None,
+    *,
+    with_accounts: bool = True,
 ) -> Fingerprints:
     """`on_table` is called for each table that has been read."""
-    objects = read_other_objects(snapshot, scope)
+    objects = read_other_objects(snapshot, scope, with_accounts=with_accounts)
     catalog = Catalog(snapshot, scope, snapshot.dialect)
 
     def start(name: ObjectName) -> Callable[[], None]:
@@ -32,6 +36,9 @@ def take_fingerprints(
     return Fingerprints(snapshot.dialect, objects)
 
 
-def read_other_objects(snapshot: Snapshot, scope: Scope) -> dict[ObjectName, Fingerprint]:
+def read_other_objects(
+    snapshot: Snapshot, scope: Scope, *, with_accounts: bool = True
+) -> dict[ObjectName, Fingerprint]:
     """Return the fingerprints of all but tables. No snapshot holds them still, so callers read them first."""
-    return dict([*read_accounts(snapshot, scope), *read_programs(snapshot, scope)])
+    accounts = read_accounts(snapshot, scope) if with_accounts else ()
+    return dict([*accounts, *read_programs(snapshot, scope)])

@@ -15,23 +15,25 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.managed.base import admin_settings
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.logins import is_standby
 from kingbus_node.util.problems import Message
 
 
-def set_up_node_accounts(session: DbaSession, settings: SourceSettings) -> None:
+def set_up_node_accounts(session: DbaSession, settings: SourceSettings, *, is_standby: bool = False) -> None:
     """Create the accounts of the nodes' `settings`, or set their passwords. Raises OperationError and ServerError."""
-    _set_up(session, settings, [*_node_accounts(settings)])
+    _set_up(session, settings, [*_node_accounts(settings)], is_standby=is_standby)
 
 
 def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
     """Set up the nodes' accounts on a server that was restored for a cluster that waits for it."""
     # Without a configuration that says how the nodes log in, their accounts are not known.
     if (settings := context.cluster.source_settings()) is not None:
-        _set_up_if_readable(session, settings)
+        _set_up_if_readable(context, session, settings)
 
 
 def set_up_listed_replica(context: JobContext, node_file: Path | None, session: DbaSession) -> None:
@@ -41,10 +43,10 @@ def set_up_listed_replica(context: JobContext, node_file: Path | None, session: 
     """
     settings = (node_file and configured_source(node_file)) or context.cluster.source_settings()
     if settings is not None and settings.failover.mode != "off" and session.address in settings.servers:
-        _set_up_if_readable(session, settings)
+        _set_up_if_readable(context, session, settings)
 
 
-def _set_up_if_readable(session: DbaSession, settings: SourceSettings) -> None:
+def _set_up_if_readable(context: JobContext, session: DbaSession, settings: SourceSettings) -> None:
     """The copy is valid also without the nodes' passwords, so if they cannot be read, that is only noted."""
     try:
         accounts = [*_node_accounts(settings)]
@@ -58,12 +60,13 @@ def _set_up_if_readable(session: DbaSession, settings: SourceSettings) -> None:
             )
         )
         return
-    _set_up(session, settings, accounts)
+    _set_up(session, settings, accounts, is_standby=bool(settings.standby.endpoints) and is_standby(context))
 
 
-def _set_up(session: DbaSession, settings: SourceSettings, accounts: list[NodeAccount]) -> None:
+def _set_up(session: DbaSession, settings: SourceSettings, accounts: list[NodeAccount], *, is_standby: bool) -> None:
     has_failover = settings.failover.mode != "off"
-    planned = plan_accounts(ServerPlan(session), accounts, failover=has_failover, resets_passwords=True)
+    host = STANDBY_HOST if is_standby else "%"
+    planned = plan_accounts(ServerPlan(session), accounts, failover=has_failover, resets_passwords=True, host=host)
     for user, statements in planned.items():
         session.observer.step(f"Set up the account {user} on {session.address}")
         run_while_read_only(session, *statements)

@@ -15,6 +15,12 @@ Adding a replica:
 `replica_backup`   chooses the backup for it, with `backups`
 `replica`          the steps
 
+In a standby cluster:
+
+`logins`             chooses the login for the external source, which never gets the DBA's
+`standby`            checks that source, and records a proven fill for the takeover
+`external_accounts`  puts that source's accounts beside the server's own
+
 Taking a dump, whose SQL `dbserver.dba.sql_dump` writes:
 
 `dump`        takes a consistent snapshot at a known position

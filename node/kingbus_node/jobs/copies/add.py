@@ -11,14 +11,17 @@ from kingbus_node.archive.cold import ThawNeededError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.clauses import as_clause
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import find_account, read_account
-from kingbus_node.jobs.copies.logins import log_in, read_logins
+from kingbus_node.jobs.copies.logins import log_in, read_logins, refuse_external_source
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport
+from kingbus_node.jobs.copies.standby import find_own_donors
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
@@ -56,6 +59,7 @@ def add_replica(
     else:
         account = read_account(request.user or REPLICAS_USER, request.password_file, request.node_ca)
     logins = read_logins(context, fill)
+    refuse_external_source(context, request.server)
     with first_login():
         session = log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)
     with closing(session):
@@ -76,12 +80,17 @@ def add_replica(
 
 
 def backup_or_source(
-    context: JobContext, server: Address, fill: FillOptions, check: Callable[[FillOptions], None]
+    context: JobContext,
+    server: Address,
+    fill: FillOptions,
+    check: Callable[[FillOptions], None],
+    last_resort: FillOptions | None = None,
 ) -> FillOptions:
     """Return the options that fill the server, once they have passed the `check`.
 
     If the user has named no copy, and no backup fits, the donor is the source. It is not a candidate, because that
-    could not be promoted while it is being copied.
+    could not be promoted while it is being copied. But a standby promotes none, and spares its source if it can.
+    `last_resort` names a donor in place of the source.
     """
     # The user has given none of --from, --backup and --archive.
     if not (fill.donor or fill.backup or fill.archive):
@@ -91,9 +100,29 @@ def backup_or_source(
             # Only a missing or unreadable backup, or an unreachable archive, is a reason to copy the source.
             if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
                 raise
-            fill = replace(fill, donor=read_cluster(context.client).source, listen=None)
+            cluster = read_cluster(context.client)
+            if cluster.is_standby and (own := _copy_own_server(context, cluster, server, fill, check)):
+                return own
+            fill = last_resort or replace(fill, donor=cluster.source, listen=None)
             context.observer.note(f"No backup fits, so {server} gets a copy of {fill.donor}.")
         else:
             return fill
     check(fill)
     return fill
+
+
+def _copy_own_server(
+    context: JobContext, cluster: ClusterView, server: Address, fill: FillOptions, check: Callable[[FillOptions], None]
+) -> FillOptions | None:
+    """Return the options that copy another server of a standby, or None if none passes the `check`."""
+    for donor in find_own_donors(cluster, server):
+        options = replace(fill, donor=donor, listen=None)
+        try:
+            check(options)
+        except (OperationError, ServerError) as error:
+            context.observer.check_interrupt()
+            context.observer.note(Message(f"{donor} is not copied: ", as_clause(error), "."))
+        else:
+            context.observer.note(f"No backup fits, so {server} gets a copy of {donor}.")
+            return options
+    return None

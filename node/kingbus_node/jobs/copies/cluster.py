@@ -84,6 +84,22 @@ class ClusterView:
         """Whether the source has no GTIDs, so that replicas go by binlog file and position."""
         return self.state.metadata.by_position
 
+    @property
+    def is_standby(self) -> bool:
+        """Whether the source belongs to someone else, so that it is only read."""
+        return self.state.metadata.settings.standby
+
+    def is_external(self, server: Address) -> bool:
+        """Return whether the cluster is a standby, and does not manage the server. That may be the source under any
+        name, so it is never changed, and never gets the DBA's login.
+        """
+        return self.is_standby and (server == self.source or str(server) not in self.managed)
+
+    @property
+    def follows_cluster(self) -> bool:
+        """Whether the cluster is a standby of another Kingbus cluster, which has no tables to copy or compare."""
+        return self.is_standby and bool(self.state.metadata.source.clusters)
+
     def name_for(self, replica: Dialect) -> str:
         """Return the name under which a replica knows the cluster: a server_uuid on MySQL, a server_id on MariaDB."""
         return self.state.metadata.cluster_uuid if replica.has_server_uuid else str(self.server_id)

@@ -135,12 +135,14 @@ class StreamedDump:
         """
         self._donor = donor
         self._cluster = cluster
+        is_external = cluster.is_external(donor.address)
         self._dump = Dump(
             donor.login,
             donor.address,
             by_position=by_position,
             connections=options.connections,
             max_blocking_time=options.max_blocking_time,
+            is_external=is_external,
         )
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
@@ -154,6 +156,7 @@ class StreamedDump:
             chunks=self._chunks,
             version=donor.dialect.version,
             fingerprints=lambda: self._dump.fingerprints,
+            external_accounts=(lambda: self._dump.accounts) if is_external else None,
         )
 
     def _chunks(self) -> Iterator[bytes]:

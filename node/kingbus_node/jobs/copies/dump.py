@@ -27,13 +27,14 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.busy_tables import BusyTables
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.account_rows import can_read_accounts, read_account_rows, read_visible_users
 from kingbus_node.dbserver.dba.databases import has_prepared_xa
 from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.dba.sql_dump.readers import Readers
-from kingbus_node.dbserver.dba.sql_dump.script import DumpScript
+from kingbus_node.dbserver.dba.sql_dump.script import DumpScript, SystemTables
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
@@ -45,11 +46,13 @@ from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, 
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
+from kingbus_node.dbserver.provider_objects import ANY_PROVIDER_TABLE
 from kingbus_node.jobs.copies.blocking import DumpGuard, kept_locks_advice
 from kingbus_node.jobs.copies.dump_gaps import has_replicated_temporary_tables, sys_warnings, temporary_tables_warning
 from kingbus_node.jobs.copies.dump_ranges import split_table
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
+from kingbus_node.jobs.copies.external_accounts import ExternalAccounts
 from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
 from kingbus_node.util.addresses import Address
@@ -108,11 +111,13 @@ class Dump:
         by_position: bool = False,
         connections: int = 0,
         max_blocking_time: float = MAX_BLOCKING_TIME,
+        is_external: bool = False,
     ) -> None:
         """Check the server and the account. This locks nothing.
 
         :param by_position: the source has no GTIDs, so the dump records a binlog file and position
         :param connections: how many read rows at once; 0 for the default
+        :param is_external: the server belongs to someone else. Its `accounts` are then no part of the SQL
         """
         self._connections = connections or DEFAULT_CONNECTIONS
         self._by_position = by_position
@@ -129,11 +134,17 @@ class Dump:
         """The warnings for the user, once `chunks` has ended."""
         self.omissions: list[str] = []
         """Likewise, the sentences about a provider's objects that it lacks. Loading the dump shows them too."""
+        self.accounts = ExternalAccounts({})
+        """Those of the snapshot of an external server, once `chunks` has ended."""
+        self._system_tables = SystemTables.ALL
         self._lacks_temporary_tables = False
         self._login = login
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
             job = Job.dumping(by_position=by_position)
+            if is_external:
+                job |= Job.EXTERNAL
+                self._system_tables = SystemTables.DATA if can_read_accounts(connection) else SystemTables.NONE
             self._grants = read_grants(connection)
             check_privileges(self._grants, connection.dialect, job, login.user, address)
             if not self._grants.has("RELOAD"):
@@ -144,6 +155,8 @@ class Dump:
             channels = read_channels(connection)
             self._is_replica = bool(channels)
             ignored = {pattern for channel in channels for pattern in channel.ignored_provider_tables}
+            if self._system_tables is SystemTables.NONE:  # the copy lacks whatever tables a provider has there
+                ignored.update(ANY_PROVIDER_TABLE)
             # The server is a cloud provider's, such as one of Amazon RDS, or a replica that skips a provider's tables.
             # Then the dump records what its copies lack, and which tables they must not replicate.
             self._managed = ManagedCopy(ignored=ignored) if ignored or read_provider(connection) else None
@@ -223,7 +236,9 @@ class Dump:
         """Yield the SQL in chunks of up to `size` bytes. It is right only if the iterator ends without an error."""
         try:
             split = partial(split_table, self._session, size=self._readers.range_bytes)
-            script = DumpScript(self._session, self._open_session, self._managed, self._watch.names, split)
+            names = self._watch.names
+            script = DumpScript(self._session, self._open_session, self._managed, names, split, self._system_tables)
+            self._read_accounts()
             yield from _in_chunks(self._watched(script), size)
             fingerprints = self._fingerprinting.result()
         except ContentionError:
@@ -245,6 +260,14 @@ class Dump:
         self.fingerprints = fingerprints
         self.omissions = script.omissions
         self._collect_warnings(script)
+
+    def _read_accounts(self) -> None:
+        if self._system_tables is SystemTables.DATA:
+            self.accounts = ExternalAccounts(read_account_rows(self._session))
+            self._session.release_tables()
+        elif self._system_tables is SystemTables.NONE:
+            self.accounts = ExternalAccounts({}, read_visible_users(self._session))
+            self._session.release_tables()
 
     def _check_row_counts(self, script: DumpScript, fingerprints: Fingerprints) -> None:
         """Raise OperationError unless the dump has as many rows of each table as its fingerprint has counted."""
@@ -297,7 +320,8 @@ class Dump:
             self._counted[name.database, name.name] = fingerprint.total.rows
 
         with self._snapshot:  # an open snapshot keeps the server from purging old rows
-            return take_fingerprints(self._snapshot, existed, count)
+            with_accounts = self._system_tables is not SystemTables.NONE
+            return take_fingerprints(self._snapshot, existed, count, with_accounts=with_accounts)
 
     def _check_unchanged(self, finished: set[TableName], *, is_last: bool) -> None:
         """Raise ContentionError if something that the snapshot does not hold still, such as a definition, has changed.

@@ -24,6 +24,7 @@ from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings
 from kingbus_node.jobs.copies.dump_contents import DumpContents
+from kingbus_node.jobs.copies.external_accounts import FORGET_UNCOPIED, replace_accounts
 from kingbus_node.jobs.copies.histograms import Histograms
 from kingbus_node.jobs.copies.inventory import LoadRecorder
 from kingbus_node.jobs.copies.journal import CommandRecord
@@ -131,6 +132,7 @@ def replace_data(
     position: Callable[[], FilePosition | None] = lambda: None,
     users: Collection[str] = (),
     keep_login: bool = False,
+    is_standby: bool = False,
     only: Scope | None = None,
     lacks_data: bool = False,
 ) -> FillReport:
@@ -143,6 +145,7 @@ def replace_data(
     :param position: likewise returns the dump's binlog file and position, or None if the source has GTIDs
     :param users: the users that the command may log in as, besides the session's
     :param keep_login: the session's account stays as it is, whatever the dump has
+    :param is_standby: the server belongs to a standby cluster: see `OwnParts.remember`
     :param only: if given, the dump has just these objects, and no accounts
     :param lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
     """
@@ -152,7 +155,9 @@ def replace_data(
         _keep_earlier_load(session, report)
     else:
         # `only` is given by a restore of single tables, and `keep_login` by a restore into a scratch server.
-        own = None if only else OwnParts.remember(session, record.command, users, keep_login=keep_login)
+        own = None
+        if not only:
+            own = OwnParts.remember(session, record.command, users, keep_login=keep_login, is_standby=is_standby)
         kept, rest = _split_off_loaded_tables(session, dump, expected, only)
         with _noting_failure(session, dump):
             report = _load(session, client, rest, own, connections, kept)
@@ -175,7 +180,9 @@ def replace_data(
     managed = session.after_changes(lambda: ManagedCopy.read(session)) or ManagedCopy()
     # A dump of single tables brings no accounts and no system tables.
     if not only:
-        for warning in (*managed.notes(), *account_warnings(session, dump.version)):
+        # The accounts of an external server get a report of their own, once the fill is complete.
+        warnings = () if dump.external_accounts else account_warnings(session, dump.version)
+        for warning in (*managed.notes(), *warnings):
             session.observer.note(warning)
     return report
 
@@ -351,7 +358,10 @@ def _load(
 
         recorder = LoadRecorder(session)
         report.differences = load_dump(session, client, dump.chunks(), dump.taken, tick, connections, watch)
-        if own is not None:
+        if own is not None and dump.external_accounts is not None:
+            separate = replace_accounts(session, dump.external_accounts(), own.accounts)
+            report.kept_accounts = [str(ObjectName.of_account(*account)) for account in sorted(separate)]
+        elif own is not None:
             report.kept_extensions = register_again(session, own.extensions)
             # On a provider's server, the accounts that may change settings and replication are all its own.
             administrator = None if ManagedCopy.read(session) is None else own.login
@@ -367,6 +377,8 @@ def _load(
     begun = FillReport(origin=dump.name)
     while_emptying = begun if kept else FillReport()
     session.run(while_emptying.statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
+    if dump.external_accounts is not None:
+        session.run(FORGET_UNCOPIED)
     reset_gtids(session)
     drop_all_but(session, kept)
     session.run(begun.statement())

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from kingbus_node.util.addresses import Address
+
+if TYPE_CHECKING:
+    from kingbus_node.dbserver.dba.login import Login
 
 MAX_BLOCKING_TIME: Final = 10.0
 """The default for the seconds that a dump or a clone may keep another session waiting."""
@@ -33,6 +36,7 @@ class FillOptions:
     listen: Address | None = None  # where the server fetches a clone backup from this command
     gtid_position: str | None = None  # of the data that a MariaDB server already has
     discard_unlogged: bool = False  # replace the server's data even if some of it may be in no binlog
+    donor_login: Login | None = None  # for a `donor` outside a standby, if that is not the login for the source
 
     @property
     def chooses_copy(self) -> bool:

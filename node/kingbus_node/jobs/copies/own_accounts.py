@@ -2,7 +2,8 @@
 
 Packages and container images create such accounts for probes and maintenance scripts, each with a password that only
 that machine has. So an account is kept if it can log in only from the server's own host, and has a password or another
-way to authenticate. It is kept with its privileges, but without its roles.
+way to authenticate. It is kept with its privileges, but without its roles. The accounts of a standby cluster are kept
+too: see `dbserver.standby_accounts`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from kingbus_node.dbserver.dba.grant_tables import may_reach_data
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 
 _KEPT: Final = "mysql.kingbus_kept_accounts"
 """Outlives the command, so that later comparisons allow for these accounts."""
@@ -60,14 +62,15 @@ def read_own_accounts(server: Queries, administrators: Collection[str], *, has_c
     tables = [main, *(name for name in _PRIVILEGE_TABLES if has_table(server, f"mysql.{name}"))]
     kept_before = kept_accounts(server)
     found = []
-    hosts = ", ".join(map(quote, LOCAL_HOSTS))
+    hosts = ", ".join(map(quote, (*LOCAL_HOSTS, STANDBY_HOST)))
     for row in server.table(f"SELECT * FROM mysql.{main} WHERE Host IN ({hosts}) AND User <> ''"):
         user = str(row["User"])
         host = str(row["Host"])
-        if user in administrators or not _authenticates(row):
-            continue
-        if has_copy and (user, host) not in kept_before and may_reach_data(server, user, host):
-            continue
+        if host != STANDBY_HOST:
+            if user in administrators or not _authenticates(row):
+                continue
+            if has_copy and (user, host) not in kept_before and may_reach_data(server, user, host):
+                continue
         found.append(OwnAccount(user, host, {table: _read_rows(server, table, user, host) for table in tables}))
     return found
 
@@ -90,14 +93,24 @@ def put_back_accounts(
     if administrator is not None and administrator not in kept and not _is_in_tables(server, administrator):
         kept.append(administrator)
     if kept:
-        names = ", ".join(f"({quote(account.user)}, {quote(account.host)})" for account in kept)
         server.run(
-            f"CREATE TABLE IF NOT EXISTS {_KEPT} (user VARCHAR(128), host VARCHAR(60), PRIMARY KEY (user, host)) "
-            "ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin",
-            f"REPLACE INTO {_KEPT} VALUES {names}",
+            *_recording([(account.user, account.host) for account in kept]),
             *(statement for account in kept for statement in _writes(server, account)),
         )
     return kept
+
+
+def record_kept(server: Executor, accounts: Collection[tuple[str, str]]) -> None:
+    """Record the user and host of some accounts that are not as in the copy's original."""
+    server.run(*_recording(accounts))
+
+
+def _recording(accounts: Collection[tuple[str, str]]) -> Iterator[str]:
+    yield (
+        f"CREATE TABLE IF NOT EXISTS {_KEPT} (user VARCHAR(128), host VARCHAR(255), PRIMARY KEY (user, host)) "
+        "ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
+    )
+    yield f"REPLACE INTO {_KEPT} VALUES {', '.join(f'({quote(user)}, {quote(host)})' for user, host in accounts)}"
 
 
 def kept_accounts(server: Queries) -> set[tuple[str, str]]:
@@ -117,10 +130,11 @@ def _read_rows(server: Queries, table: str, user: str, host: str) -> Sequence[_R
 
 def _attributes(row: _Row) -> Mapping[str, object]:
     """Return the attributes of an account's row. mysql.global_priv has them as JSON."""
-    return dict(json.loads(row["Priv"] or "{}")) if "Priv" in row else row
+    column = next((name for name in row if name.lower() == "priv"), None)
+    return row if column is None else dict(json.loads(row[column] or "{}"))
 
 
-def _credentials(row: _Row) -> tuple[object, ...]:
+def credentials(row: _Row) -> tuple[object, ...]:
     """Return an account's authentication plugin, its password hash, and MariaDB's further ways to log in."""
     attributes = _attributes(row)
     # Before 10.4, MariaDB may have the hash in the column Password.
@@ -130,7 +144,7 @@ def _credentials(row: _Row) -> tuple[object, ...]:
 
 def _authenticates(row: _Row) -> bool:
     """Return whether an account can log in, and not without any proof. The server's built-in ones are locked."""
-    plugin, secret, _ = _credentials(row)
+    plugin, secret, _ = credentials(row)
     is_locked = _attributes(row).get("account_locked") in ("Y", True)
     return not is_locked and (bool(secret) or plugin not in _PASSWORD_PLUGINS)
 
@@ -139,7 +153,7 @@ def _has_same_login(server: Queries, account: OwnAccount) -> bool:
     """Return whether the server has the account with the same plugin and password."""
     table = _account_table(server)
     copied = _read_rows(server, table, account.user, account.host)
-    return list(map(_credentials, copied)) == list(map(_credentials, account.rows.get(table, ())))
+    return list(map(credentials, copied)) == list(map(credentials, account.rows.get(table, ())))
 
 
 def _is_in_tables(server: Queries, account: OwnAccount) -> bool:

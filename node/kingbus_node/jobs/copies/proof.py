@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
 from kingbus_node.dbserver.fingerprints.compare import compare_with_stored
@@ -24,6 +23,7 @@ from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.loading.refusals import NOT_CREATED
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.verify.compare import compare_servers
@@ -146,21 +146,21 @@ def leave_unproven(session: DbaSession, report: FillReport, why: Text) -> None:
 
 
 def compare_with_donor(
-    session: DbaSession, login: Login, source: Address, report: FillReport, *, accept_differences: bool
+    session: DbaSession, logins: ServerLogins, source: Address, report: FillReport, *, accept_differences: bool
 ) -> None:
     """Compare a clone that has caught up with its donor, as running servers: it has no fingerprints, and the donor has
-    moved on by the time that it has restarted. `login` is an account of the cluster's `source`.
+    moved on by the time that it has restarted. `source` is the cluster's.
 
     Put the result into `report`, and save that. If the two cannot be compared, as when the donor does not replicate,
     mark the clone as not compared. Raises OperationError, such as CopyDiffersError, and ServerError.
     """
     clone = Endpoint(session.login, session.address)
     donor = Address.parse(report.origin)
-    # A donor that is a replica is compared at a position of the source, which both servers follow.
-    against = None if donor == source else Endpoint(login, donor)
     try:
+        # A donor that is a replica is compared at a position of the source, which both servers follow.
+        against = None if donor == source else logins.endpoint(donor)
         verdict = compare_servers(
-            clone, Endpoint(login, source), session.observer, against=against, on_wait=session.keep_alive
+            clone, logins.endpoint(source), session.observer, against=against, on_wait=session.keep_alive
         )
     except (OperationError, ServerError) as error:
         # After Ctrl-C the report stays as it is, so that the next run compares again.

@@ -60,7 +60,7 @@ from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inventory import record_databases
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
-from kingbus_node.jobs.copies.logins import source_login
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.copies.marking import describe_mark, remove_marks
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
@@ -84,6 +84,7 @@ from kingbus_node.jobs.copies.replica_plan import (
 from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
+from kingbus_node.jobs.copies.standby import accept_same_functions, record_fill
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Message
@@ -106,7 +107,7 @@ class NewReplica:
         self._cluster = cluster
         self._options = options
         self._observer = session.observer
-        self._source_login = source_login(session, options)
+        self._logins = ServerLogins(context, cluster, session.login, options)
         self._source_variables = stored_variables(cluster.state.metadata)
         self.lag = 0.0
 
@@ -146,6 +147,7 @@ class NewReplica:
             if finish is not None:
                 finish()
             report = FillReport.read(session)
+            self.record(report)
             self._observer.step("Delete the journal")
             run_while_read_only(session, *journal.delete(session))
             variables = session.variables()
@@ -170,6 +172,11 @@ class NewReplica:
         self._session.perform(
             self._compare_clone, lambda: self._observer.note("A clone is compared with its donor here.")
         )
+
+    def record(self, report: FillReport) -> None:
+        """Tell a standby cluster the result of the fill. Call this before the journal is deleted."""
+        if self._cluster.is_standby:
+            self._session.after_changes(lambda: record_fill(self._session, self._cluster, report))
 
     def _confirm_existing_replica(self) -> None:
         """Wait for a server that already replicates from the cluster, and report its marks. Refuse a filtered one."""
@@ -229,6 +236,8 @@ class NewReplica:
         if missing and not session.can_persist:
             self._observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
         change(session, gtid_settings, persist=True)
+        if self._cluster.is_standby:
+            accept_same_functions(session, self._cluster)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
         else:  # a rebuild's `before_changes` may have changed the server_id since the plan was made
@@ -263,7 +272,8 @@ class NewReplica:
             )
         else:
             self._observer.step(f"Clone {plan.donor.address}, which is faster than a dump and keeps every bit")
-        own = OwnParts.remember(session, plan.record.command, [self._source_login.user])
+        users = [self._logins.for_copies.user]
+        own = OwnParts.remember(session, plan.record.command, users, is_standby=self._cluster.is_standby)
         if own.accounts:
             self._observer.note(
                 f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
@@ -400,7 +410,8 @@ class NewReplica:
         # This is empty with --method dump, and on MariaDB, where nobody expects a clone.
         if plan.why_not_clone:
             self._observer.note(Message("A clone is not possible: ", as_clause(plan.why_not_clone), "."))
-        self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
+        accounts = "adds its accounts to the server's own" if dump.sql.external_accounts else "replaces the accounts"
+        self._observer.step(f"Stream a dump of {dump.sql.name}. It {accounts}")
         report = self._replace_data(plan, dump.sql, lambda: dump.gtids)
         # The load may have been that of an earlier run, whose position only the report knows.
         dump.at = self._session.after_changes(lambda: FilePosition.match(report.position), dump.at)
@@ -423,7 +434,8 @@ class NewReplica:
             connections=self._options.connections,
             accept_differences=self._options.accept_differences,
             position=lambda: binlog_position(plan),
-            users=[self._source_login.user],
+            users=[self._logins.for_copies.user],
+            is_standby=self._cluster.is_standby,
         )
 
     def _skip_abandoned(self, plan: FinalPlan) -> None:
@@ -532,7 +544,7 @@ class NewReplica:
         # Only the clone of a running server is in this state. Any other copy is past its comparison, or gets none.
         elif report.proof is Proof.CLONED:
             self._observer.step(f"Compare {session.address} with {report.origin}")
-            compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
+            compare_with_donor(session, self._logins, self._cluster.source, report, accept_differences=accepts)
             self.lag = catch_up(session, self._cluster)  # a failed comparison must not hide an error there
 
     def _compare_physical_copy(self) -> None:
@@ -542,7 +554,7 @@ class NewReplica:
         accepts = self._options.accept_differences
         report = FillReport(Proof.CLONED, str(source))
         try:
-            compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
+            compare_with_donor(session, self._logins, source, report, accept_differences=accepts)
         except CopyDiffersError as error:
             raise OperationError(
                 f"{session.address} differs from {source}",

@@ -23,7 +23,7 @@ from kingbus_node.jobs.copies.fill import FillJournal, SqlDump, preferred_dump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import open_backups
 from kingbus_node.jobs.copies.load import find_client
-from kingbus_node.jobs.copies.logins import source_login
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.copies.readable import read_before_deleting, require_thawed_for_replica
 from kingbus_node.jobs.copies.replica_plan import Purpose
 from kingbus_node.jobs.copies.time_zone import check_replica_time_zone
@@ -106,7 +106,8 @@ class ReplicaBackups:
         session = self._session
         options = self._options
         state = self._cluster.state
-        clone_login = None if options.method == "dump" else source_login(session, options)
+        logins = ServerLogins(self._context, self._cluster, session.login, options)
+        clone_login = None if options.method == "dump" else logins.for_copies
 
         def accept(item: ListedBackup, backup: Backup) -> Backup:
             # It is damaged or cold, belongs to another archive, or has transactions that the log lacks.

@@ -27,7 +27,7 @@ from kingbus_node.jobs.copies.inputs import open_backups
 from kingbus_node.jobs.copies.inventory import Inventory, refuse_foreign
 from kingbus_node.jobs.copies.journal import Command, restart_mark, restart_note, unfinished_command
 from kingbus_node.jobs.copies.load import find_client
-from kingbus_node.jobs.copies.logins import source_login
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.copies.physical_copy import ReplicaJournal, check_physical_copy, not_empty_error
 from kingbus_node.jobs.copies.plugins import CLONE, install_risk
 from kingbus_node.jobs.copies.replica_backup import ReplicaBackups
@@ -45,6 +45,7 @@ from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
+from kingbus_node.jobs.copies.standby import check_external_source
 from kingbus_node.jobs.copies.time_zone import check_replica_time_zone
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
@@ -160,8 +161,12 @@ class _Planner:
         name = session.address
         if session.dialect.flavor is not cluster.flavor:
             raise OperationError(
-                f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS
+                f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}",
+                Reason.SETTINGS,
+                advice="Use servers of the source's flavor" if cluster.is_standby else "",
             )
+        if cluster.is_standby:
+            check_external_source(session, cluster)
         if not session.dialect.can_be_provisioned:
             raise OperationError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
         refuse_source(session, variables, cluster)
@@ -318,13 +323,21 @@ class _Planner:
 
         if method == "dump":
             return plan_dump("")
-        obstacle = "the source has no GTIDs" if by_position else clone_obstacle(donor, session)
+        is_external = self._cluster.is_external(address)
+        obstacle: Text
+        if is_external:
+            obstacle = "it is not one of the cluster's own servers, and a clone would install a plugin there"
+        elif self._cluster.follows_cluster:
+            obstacle = "a clone could not be compared, because the source is another Kingbus cluster"
+        else:
+            obstacle = "the source has no GTIDs" if by_position else clone_obstacle(donor, session)
         if obstacle:
             if method == "clone":
                 raise OperationError(
                     f"cannot clone {address}", Reason.SETTINGS, cause=obstacle, advice="Use --method dump"
                 )
-            return plan_dump("" if session.dialect.is_mariadb else obstacle)  # nobody expects a clone of MariaDB
+            # Nobody expects a clone of MariaDB, or of someone else's server.
+            return plan_dump("" if session.dialect.is_mariadb or is_external else obstacle)
         # A clone is possible, but installing its plugin could hang a server that has persisted settings of plugins.
         risk = install_risk(donor, CLONE) or install_risk(session, CLONE)
         if not risk:
@@ -335,9 +348,9 @@ class _Planner:
         raise OperationError(risk, Reason.PLUGIN)
 
     def _log_in_to_donor(self, address: Address) -> DbaSession:
-        login = source_login(self._session, self._options)
+        endpoint = ServerLogins(self._context, self._cluster, self._session.login, self._options).endpoint(address)
         with first_login():
-            donor = DbaSession(login, address, self._session.observer, job=self._donor_job())
+            donor = endpoint.log_in(Job.DUMP if endpoint.is_external else self._donor_job(), self._session.observer)
         self._stack.callback(donor.close)
         return donor
 

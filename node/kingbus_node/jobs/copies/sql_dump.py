@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from kingbus_node.archive.backups import Backup
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
+from kingbus_node.jobs.copies.external_accounts import ExternalAccounts
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,3 +27,5 @@ class SqlDump:
     """Yields only the chunks that have these ascending byte ranges, each with its offset."""
     backup: Backup | None = None  # if it is from the archive
     ranges: Sequence[range] | None = None  # the bytes that `chunks` takes from `parts`; None if it reads everything
+    external_accounts: Callable[[], ExternalAccounts] | None = None
+    """For the dump of an external server, which has no grant tables: returns its accounts, once it has ended."""

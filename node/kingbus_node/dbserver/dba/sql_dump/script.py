@@ -6,11 +6,13 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.account_rows import GRANT_TABLES
 from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
@@ -36,6 +38,13 @@ _OWN_STATE: Final = (
     *("ndb_apply_status", "ndb_schema", "wsrep_"),
 )
 """How the names of the system tables begin that describe one server and not its data. A copy keeps its own."""
+_OF_RELEASE: Final = (
+    *(table.name for table in GRANT_TABLES),
+    *("plugin", "component", "func", "servers", "proc", "host", "engine_cost", "server_cost", "ndb_binlog_index"),
+    *("column_stats", "index_stats", "table_stats"),
+)
+_PREFIXES_OF_RELEASE: Final = ("help_", "replication_", "kingbus_")
+"""With `_OF_RELEASE`, the system tables that change with the version, or belong to a server's setup."""
 _EVENTS: Final = "event"
 """The system table that CREATE EVENT fills. Its times are in UTC, so copied rows would move the events of the time zone
 SYSTEM to another hour on a machine in another zone.
@@ -56,6 +65,14 @@ _MARIADB_ACCEPT_ALL: Final = (
 )
 
 
+class SystemTables(Enum):
+    """The part of the database mysql that a dump has."""
+
+    ALL = auto()
+    DATA = auto()  # the time zones, and the tables of providers and users. The server that loads it keeps the others
+    NONE = auto()  # the account cannot read it
+
+
 class DumpScript:
     """The SQL for all that a session's snapshot has. Methods raise OperationError and ServerError.
 
@@ -69,6 +86,7 @@ class DumpScript:
         managed: ManagedCopy | None,
         names: ObjectNames,
         split: Callable[[Table, str], Iterator[str]],
+        system_tables: SystemTables = SystemTables.ALL,
     ) -> None:
         """List the tables and views. `connect` opens another session on the same server. `managed`: the record so far,
         if the server is known to be a provider's. The provider's objects show that too. `names`: the objects that
@@ -79,13 +97,16 @@ class DumpScript:
         self._managed = managed
         self._names = names
         self._split = split
+        self._system_tables = system_tables
         self._counting = threading.Lock()
         self.row_counts: dict[tuple[str, str], int] = {}
         self.warnings: list[Text] = []
         self.omissions: list[str] = []  # sentences about a provider's objects, which the dump also records
         self._definitions = ExactDefinitions(session, connect, self.warnings.append)
         databases = (name for name in list_databases(session) if names.may_have("database", name))
-        self._databases = [*(name for name in databases if name != "ndbinfo"), _SYSTEM]
+        self._user_databases = [name for name in databases if name != "ndbinfo"]
+        self._system_databases = [] if system_tables is SystemTables.NONE else [_SYSTEM]
+        self._databases = [*self._user_databases, *self._system_databases]
         self._tables: dict[str, list[str]] = {name: [] for name in self._databases}
         self._sequences: list[tuple[str, str]] = []
         self._views: list[View] = []
@@ -104,26 +125,36 @@ class DumpScript:
             if self._names.may_have("table", database, name)
             if not is_provider_object(database, name) or self._admit_provider_table(name, is_view=kind == "VIEW")
         ]
-        self._views += read_views(self._session, database, [name for name, kind in listed if kind == "VIEW"])
+        if database != _SYSTEM or self._system_tables is SystemTables.ALL:  # such as MariaDB's mysql.user
+            self._views += read_views(self._session, database, [name for name, kind in listed if kind == "VIEW"])
         for name, kind in listed:
-            is_left_out = database == _SYSTEM and (name.startswith(_OWN_STATE) or name == _EVENTS)
+            is_left_out = database == _SYSTEM and not self._has_system_table(name)
             if kind == "SEQUENCE":
                 self._sequences.append((database, name))
             elif kind != "VIEW" and not is_left_out:
                 self._tables[database].append(name)
 
+    def _has_system_table(self, name: str) -> bool:
+        if name.startswith(_OWN_STATE) or name == _EVENTS:
+            return False
+        return self._system_tables is SystemTables.ALL or not (
+            name in _OF_RELEASE or name.startswith(_PREFIXES_OF_RELEASE)
+        )
+
     def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes | Read]:
         """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
         yield from map(to_bytes, self._head(gtids, position))
-        yield from map(to_bytes, self._missing_system_tables())
+        if self._system_tables is SystemTables.ALL:
+            yield from map(to_bytes, self._missing_system_tables())
         for database, name in self._sequences:  # first, because a table's default may use any of them
             yield to_bytes(f"USE {quote_name(database)};\n")
             yield from self._table(database, name)
-        for database in self._databases[:-1]:
+        for database in self._user_databases:
             yield from self._tables_of(database)
         yield from map(to_bytes, self._programs())  # after the rows, which must not fire the triggers
         # Creating a routine can change the grant tables, and may not work with those of another version.
-        yield from self._tables_of(_SYSTEM)
+        for database in self._system_databases:
+            yield from self._tables_of(database)
         yield from map(to_bytes, write_views(self._session, self._views, self._databases))
         if self._managed is not None:
             self.omissions += self._managed.notes()

@@ -24,6 +24,7 @@ from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import Command, unfinished_command, unfinished_error
+from kingbus_node.jobs.copies.logins import is_standby
 from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -39,6 +40,8 @@ class FillRequest:
     login: Path  # a directory with the administrator's `username` and `password`
     account: ReplicationAccount
     service: Address | None = None  # where the replica connects, instead of one of the nodes
+    donor: Address | None = None  # in a standby: the server to copy in place of the source
+    donor_login: Path | None = None  # a directory like `login`, if the login for the source does not work there
 
 
 def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaResult:
@@ -47,8 +50,8 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
     account = request.account
     login = _verifying_login(request)
     primary = context.client.primary()
-    # The source is not open if it is fenced, read-only or unreachable.
-    if not primary.open or primary.promotion is not None:
+    # The source is not open if it is fenced, read-only or unreachable. That of a standby never is.
+    if not (primary.open or is_standby(context)) or primary.promotion is not None:
         raise OperationError(f"the source {primary.server} takes no writes, so it is not copied now", Reason.BUSY)
     cluster = read_cluster(context.client, [] if request.service is None else [request.service])
     with closing(DbaSession(login, server, context.observer, job=Job.FILL)) as session:
@@ -58,9 +61,24 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
         def check(options: FillOptions) -> None:
             NewReplica(context, session, cluster, options).check(account)
 
-        replica = NewReplica(context, session, cluster, backup_or_source(context, server, FillOptions(), check))
-        report = replica.add(account, finish=lambda: set_up_node_accounts(session, request.settings))
+        def finish() -> None:
+            set_up_node_accounts(session, request.settings, is_standby=cluster.is_standby)
+
+        last_resort = _copy_of_donor(request) if cluster.is_standby else None
+        options = backup_or_source(context, server, FillOptions(), check, last_resort)
+        replica = NewReplica(context, session, cluster, options)
+        report = replica.add(account, finish)
         return AddReplicaResult(report, replica.lag)
+
+
+def _copy_of_donor(request: FillRequest) -> FillOptions | None:
+    """Return the options that copy the request's donor, with the TLS settings for the external source."""
+    if request.donor is None:
+        return None
+    if request.donor_login is None:
+        return FillOptions(donor=request.donor)
+    login = _login_from(request.donor_login, request.settings.for_external_source())
+    return FillOptions(donor=request.donor, donor_login=login)
 
 
 def _verifying_login(request: FillRequest) -> Login:
@@ -68,7 +86,6 @@ def _verifying_login(request: FillRequest) -> Login:
     identity those settings cannot verify.
     """
     settings = request.settings.for_listed_servers()
-    files = request.login
     if request.server not in settings.servers:
         raise OperationError(
             f"{request.server} is not listed in source.failover. Only the candidates and read replicas listed there "
@@ -83,7 +100,11 @@ def _verifying_login(request: FillRequest) -> Login:
             "source.tls.mode to VerifyIdentity",
             Reason.SETTINGS,
         )
-    own = {"user_file": files / "username", "password_file": files / "password"}
+    return _login_from(request.login, settings)
+
+
+def _login_from(directory: Path, settings: SourceSettings) -> Login:
+    own = {"user_file": directory / "username", "password_file": directory / "password"}
     return Login.of_node(settings.model_copy(update=own))
 
 

@@ -11,6 +11,7 @@ from typing import Final
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.fingerprints.model import Difference, Kind, Part
 from kingbus_node.dbserver.provider_objects import is_provider_account
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, kept_accounts
 
 _PROBES: Final = ("healthcheck", "healthchecker")  # of MariaDB's and MySQL's container images
@@ -43,4 +44,4 @@ class SeparateAccounts:
             return False
         if name.host in LOCAL_HOSTS and (name.name in _PROBES or difference.parts == (Part.LOGIN,)):
             return True  # packages and images give each machine its own password
-        return (name.name, name.host) in self._names or is_provider_account(name.name)
+        return name.host == STANDBY_HOST or (name.name, name.host) in self._names or is_provider_account(name.name)

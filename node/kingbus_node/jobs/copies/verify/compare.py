@@ -96,6 +96,8 @@ class _Comparison:
         skipped = self._unopened_memory_tables()
         survey = Survey(self._servers, lambda name: name in scope and name not in skipped)
         definitions = survey.run(with_other_objects=scope.is_everything)
+        if scope.is_everything and (expected := self._servers.expected.server).hides_accounts:
+            verdict.notes.append(f"The accounts were not compared, because {expected.address} hides them.")
         verdict.tables = definitions.tables
         verdict.rows = survey.equal_rows
         verdict.objects = definitions.objects

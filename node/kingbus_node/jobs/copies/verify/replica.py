@@ -27,7 +27,10 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
+from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
+from kingbus_node.jobs.copies.logins import ServerLogins, is_standby, refuse_external_source
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
@@ -69,27 +72,31 @@ class _ReplicaCheck:
         self._request = request
         self._observer = context.observer
         self._replica = Endpoint(context.login, request.server)
+        self._context = context
         other_file = request.source_defaults_file
         self._login = context.login if other_file is None else Login.read(other_file)  # for the other servers
+        self._standby = read_cluster(context.client) if is_standby(context) else None
         self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
         self._notes: list[Text] = []
         self._unmatched = set(request.patterns)  # the patterns that no table has matched so far
 
     def run(self) -> VerifyReplicaResult:
         request = self._request
-        against = None if request.against is None else Endpoint(self._login, request.against)
+        if self._standby is not None:
+            refuse_external_source(self._context, request.server)
+        against = None if request.against is None else self._endpoint(request.against)
         with ExitStack() as cleanup:
             with first_login():
-                for login, address in filter(None, (self._replica, against)):
-                    session = DbaSession(login, address, self._observer, job=Job.VERIFY)
+                for endpoint in filter(None, (self._replica, against)):
+                    session = endpoint.log_in(Job.VERIFY, self._observer)
                     self._sessions.append(cleanup.enter_context(closing(session)))
             cluster, source = self._find_source()
             started = time.monotonic()
             scope = self._choose_scope(cluster)
-            self._prepare_marks()
+            self._prepare_marks(cluster)
             verdict = compare_servers(
                 self._replica,
-                Endpoint(self._login, source),
+                self._endpoint(source),
                 self._observer,
                 # If --against names the server on which writes are held up, there is no third server.
                 against=None if source == request.against else against,
@@ -106,10 +113,25 @@ class _ReplicaCheck:
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
             # The cluster records only the result of a comparison with its source.
-            if cluster is not None and request.against in (None, cluster.source):
+            if cluster is not None and self._speaks_for_source(cluster, verdict.outcome):
                 self._tell_cluster(cluster, verdict.outcome, scope, started)
             verdict.notes[:0] = self._notes
             return VerifyReplicaResult(request.against or source, verdict)
+
+    def _endpoint(self, server: Address) -> Endpoint:
+        """Return the source, or the server that --against names, with its login."""
+        if self._standby is None:
+            return Endpoint(self._login, server)
+        options = FillOptions(source_defaults_file=self._request.source_defaults_file)
+        return ServerLogins(self._context, self._standby, self._replica.login, options).endpoint(server)
+
+    def _speaks_for_source(self, cluster: ClusterView, outcome: Outcome) -> bool:
+        """Return whether the result is that of a comparison with the cluster's source."""
+        against = self._request.against
+        if against is None or against == cluster.source:
+            return True
+        # A server of the other cluster stands in for its nodes. If that is a replica, a difference may be its own.
+        return cluster.follows_cluster and cluster.is_external(against) and outcome is Outcome.EQUAL
 
     def _find_source(self) -> tuple[ClusterView | None, Address]:
         """Return the cluster, which --against may do without, and the server on which writes can be held up."""
@@ -130,7 +152,7 @@ class _ReplicaCheck:
             raise
         # The other server takes the source's part if it is the source, or if the two stand still. Otherwise both are
         # running replicas, whose writes can be held up only on the cluster's source.
-        if stand_still or identity.name == cluster.source_identity.name:
+        if stand_still or identity.name == cluster.source_identity.name or cluster.follows_cluster:
             return cluster, other.address
         return cluster, cluster.source
 
@@ -171,11 +193,13 @@ class _ReplicaCheck:
                 )
         return None
 
-    def _prepare_marks(self) -> None:
+    def _prepare_marks(self, cluster: ClusterView | None) -> None:
         """Note a mark on the other server. If the replica's marks may be removed, lock the replica for that."""
         replica, *others = self._sessions
         for other in others:
             self._notes += [f"{other.address} {describe_mark(other, mark)}." for mark in read_marks(other)[:1]]
+        if self._request.clears_mark and not (cluster and self._speaks_for_source(cluster, Outcome.EQUAL)):
+            raise OperationError("--clear-mark needs a comparison with the source", advice="Leave out --against")
         if self._request.clears_mark and read_marks(replica):
             replica.take_on(Job.FILL)
             replica.lock()  # so that no other command changes the data between the comparison and the mark's removal
@@ -211,8 +235,11 @@ class _ReplicaCheck:
         clears = is_equal and self._request.clears_mark
         # Without failover, and without a doubt to settle, the cluster has no use for the result.
         if is_conclusive and (doubt or cluster.has_failover):
+            accounts = uncopied_accounts(self._sessions[0]) if cluster.is_standby and is_equal else None
             try:
-                self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)
+                self._client.record_comparison(
+                    identity, time.monotonic() - started, equal=is_equal, clear_mark=clears, uncopied_accounts=accounts
+                )
             except AdminError as error:
                 # Removing the cluster's doubt was the point of --clear-mark, so this failure is the command's.
                 if clears and doubt:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.comparison.compare import has_committed, logged_gtids, new_foreign_gtids
+from kingbus_node.dbserver.dba.account_rows import can_read_accounts
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -44,6 +45,12 @@ class Endpoint(NamedTuple):
 
     login: Login
     address: Address
+    is_external: bool = False  # see `ClusterView.is_external`
+
+    def log_in(self, job: Job, observer: Observer | None = None) -> DbaSession:
+        """Open a session for a `job` that only reads, if the server is external."""
+        assert not (self.is_external and job.runs_statements)
+        return DbaSession(self.login, self.address, observer, job=job | Job.EXTERNAL if self.is_external else job)
 
 
 class Server:
@@ -52,9 +59,10 @@ class Server:
     def __init__(self, endpoint: Endpoint, job: Job, cleanup: ExitStack) -> None:
         self.address = endpoint.address
         with first_login():
-            self.session = cleanup.enter_context(closing(DbaSession(endpoint.login, self.address, job=job)))
+            self.session = cleanup.enter_context(closing(endpoint.log_in(job)))
         self.identity = read_identity(self.session)
         self.first_gtids = read_gtids(self.session)
+        self.hides_accounts = endpoint.is_external and not can_read_accounts(self.session)
 
     def connect(self) -> ServerConnection:
         """Open another connection, and check that the address still leads to this server."""

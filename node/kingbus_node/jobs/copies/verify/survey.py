@@ -48,7 +48,8 @@ def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
 
 def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, Fingerprint]]:
     """Return the fingerprints of all objects but tables, on the expected and on the actual server."""
-    return _listing(lambda: [read_other_objects(side.snapshot, scope) for side in servers.sides])
+    shown = not servers.expected.server.hides_accounts
+    return _listing(lambda: [read_other_objects(side.snapshot, scope, with_accounts=shown) for side in servers.sides])
 
 
 def _have_same_columns(original: Table, copy: Table) -> bool:

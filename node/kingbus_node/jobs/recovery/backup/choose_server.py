@@ -42,6 +42,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
             "cannot choose a server", cause=_as_clause(error), advice="Or name one with --from"
         ) from error
     if cluster.by_position:  # the archive has the source's binlog positions, which a replica's dump would not have
+        _refuse_external_source(cluster)
         note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
         return cluster.source, context.login
     # A replica with `tables` gets the binlogs through a table filter, so it lacks rows.
@@ -66,8 +67,18 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         else:
             note(f"Backing up the replica {address}.")
             return address, login
+    _refuse_external_source(cluster)
     note(f"Backing up the source {cluster.source}, because no replica fits.")
     return cluster.source, context.login
+
+
+def _refuse_external_source(cluster: ClusterView) -> None:
+    if cluster.is_standby:
+        raise OperationError(
+            f"no server of this standby cluster can be backed up, and its source {cluster.source} is someone else's",
+            Reason.BUSY,
+            advice="Try again when a server has been filled and has caught up",
+        )
 
 
 def _other_replicas(replicas: Iterable[Replica], candidates: Sequence[Address]) -> list[Address]:

@@ -19,7 +19,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.api.failover import RejoinCheck, RejoinState
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job, privilege_refusal, rewind_privileges
@@ -32,6 +32,7 @@ from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.progress import RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
@@ -153,7 +154,7 @@ class RewindChild:
             # The leader chose the server before this process locked it, and much may have changed in between.
             if held := _why_left_alone(server):
                 return held
-            comparison = SourceComparison(server, login, accept_differences=False)
+            comparison = SourceComparison(server, lambda: _source_of(server.cluster, login), accept_differences=False)
             try:
                 RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
             except FencePassed as error:  # each further attempt would leave more sessions with a waiting commit
@@ -183,6 +184,12 @@ class RewindChild:
             filtered_users=task.filtered_users,
             api=None,
         )
+
+
+def _source_of(cluster: ClusterView, admin: Login) -> Endpoint:
+    if cluster.is_standby:
+        raise OperationError("the nodes' admin account is not sent to an external source", Reason.LOGIN)
+    return Endpoint(admin, cluster.source)
 
 
 def is_passing(refusal: CannotUndoError) -> bool:

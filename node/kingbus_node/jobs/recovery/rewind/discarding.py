@@ -35,7 +35,7 @@ from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.logins import source_login
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.recovery.inversion.removals import read_removal
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
@@ -71,7 +71,7 @@ class DiscardedData:
         self._session = session
         self._cluster = cluster
         self._options = options
-        self._source_login = source_login(session, options)
+        self._logins = ServerLogins(context, cluster, session.login, options)
         # In this order, a table that the source drops meanwhile is dropped by a transaction beyond these GTIDs.
         self._gtids = read_gtids(session)
         self._own = _read_contents(session)
@@ -89,7 +89,7 @@ class DiscardedData:
         # The donor is the server that the user has named with --from, if any.
         for address in dict.fromkeys(filter(None, (self._cluster.source, self._options.donor))):
             try:
-                with closing(DbaSession(self._source_login, address, job=Job.INSPECT)) as other:
+                with closing(self._logins.endpoint(address).log_in(Job.INSPECT)) as other:
                     # From this machine, the source's address may lead to another server than it does from the nodes.
                     if address == self._cluster.source:
                         check_identity(other.connection, self._cluster.source_identity.key)
@@ -179,8 +179,10 @@ class DiscardedData:
         if self._own:
             lines += ["To save all its databases, run:", f"  {self._dump(list(self._own))} > saved-{name}.sql"]
         # Only a database that the source is known to lack can be loaded there without replacing any of its tables.
-        if (missing := [one for one in self._databases if one in suspects]) and not self._source_error:
-            client = self._client(self._session.dialect.client_programs[0], self._source_login, self._cluster.source)
+        missing = [one for one in self._databases if one in suspects]
+        if missing and not (self._source_error or self._cluster.is_standby):
+            program = self._session.dialect.client_programs[0]
+            client = self._client(program, self._logins.for_copies, self._cluster.source)
             lines += [
                 f"To copy {list_some(missing)} to the source and its replicas, run:",
                 f"  {self._dump(missing)} > missing-{name}.sql && {client} < missing-{name}.sql",

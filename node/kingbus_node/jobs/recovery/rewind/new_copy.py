@@ -57,6 +57,8 @@ class NewCopy:
         position = self._replica().rebuild(before_changes)
         if position is None:
             return None
+        if self._cluster.is_standby:  # the server has kept the DBA's and the nodes' accounts
+            return position
         file = self._options.source_defaults_file
         if file is not None:  # the user has given --source-defaults-file, which has a login for the copied accounts
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
@@ -75,8 +77,10 @@ class NewCopy:
 
     def compare(self) -> None:
         """Finish the comparison of a copy that has caught up. Raises OperationError."""
-        self._replica().compare_clone()
+        replica = self._replica()
+        replica.compare_clone()
         self.report = FillReport.read(self._session)
+        replica.record(self.report)
 
     def _replica(self) -> NewReplica:
         return NewReplica(self._context, self._session, self._cluster, self._options)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, describe_lag
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.logins import log_in, read_logins
+from kingbus_node.jobs.copies.logins import ServerLogins, log_in, read_logins, refuse_external_source
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.rewind.new_copy import NewCopy
@@ -94,6 +95,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
     address = request.server
     fill = request.fill
     logins = read_logins(context, fill)
+    refuse_external_source(context, address)
     job = Job.FILL if request.rebuild else Job.REWIND
     with closing(log_in(logins, address, context.observer, "--source-defaults-file", job)) as session:
         cluster = read_cluster(context.client, fill.nodes)
@@ -101,8 +103,8 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
         run = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
         if request.rebuild:
             return _rebuild(context, run, server, fill)
-        source_login = logins[-1]  # that of --source-defaults-file, or else the only one
-        return _rewind(run, server, SourceComparison(server, source_login, accept_differences=fill.accept_differences))
+        source = partial(ServerLogins(context, cluster, context.login, fill).endpoint, cluster.source)
+        return _rewind(run, server, SourceComparison(server, source, accept_differences=fill.accept_differences))
 
 
 def _rebuild(context: JobContext, run: RejoinRun, server: ReturningServer, fill: FillOptions) -> RejoinOutcome:

@@ -11,7 +11,7 @@ After a failure the journal stays, so the next run compares again.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -21,9 +21,7 @@ from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.databases import read_non_transactional_tables
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.fingerprints.model import Difference
@@ -50,17 +48,18 @@ _OTHER_LOGIN: Final = "If the source needs another login, give --source-defaults
 
 
 class SourceComparison:
-    """The comparison in one run. `login` is for the source, and `report` has the outcome. Methods raise ServerError and
-    OperationError.
+    """The comparison in one run. `source` returns the source with its login, or raises OperationError if there is none.
+    `report` has the outcome. Methods raise ServerError and OperationError.
     """
 
-    def __init__(self, server: ReturningServer, login: Login, *, accept_differences: bool) -> None:
+    def __init__(self, server: ReturningServer, source: Callable[[], Endpoint], *, accept_differences: bool) -> None:
         self._session = server.session
         self._address = server.address
         self._accepts = accept_differences
-        self._source = Endpoint(login, server.cluster.source)
+        self._source = source
+        self._source_address = server.cluster.source
         self._source_name = server.cluster.source_identity.name
-        self.report = FillReport(origin=str(self._source.address))
+        self.report = FillReport(origin=str(self._source_address))
         self.problem = ""  # why the server was left with the mark that it is not compared
 
     def check_possible(self, affected: AffectedTables) -> None:
@@ -104,7 +103,7 @@ class SourceComparison:
         affected |= self._left_over()
         affected |= self._session.after_changes(self._memory_tables, assumed=AffectedTables())
         if not affected.is_empty:
-            self._session.observer.step(f"Compare {affected.describe()} with the source {self._source.address}")
+            self._session.observer.step(f"Compare {affected.describe()} with the source {self._source_address}")
             self._session.after_changes(lambda: self._compare(affected))
 
     def _memory_tables(self) -> AffectedTables:
@@ -117,7 +116,7 @@ class SourceComparison:
             listed = list_some(sorted(map(str, names)), _SHOWN)
             self._session.observer.note(f"Not compared, though a restart empties MEMORY tables: {listed}: {problem}.")
             return AffectedTables()
-        with contextlib.closing(self._source.login.connect(self._source.address)) as source:
+        with contextlib.closing(self._source().login.connect(self._source_address)) as source:
             open_memory_tables(source)  # a comparison leaves out those that either side has closed
         return AffectedTables(names)
 
@@ -130,9 +129,9 @@ class SourceComparison:
 
     def _why_unavailable(self) -> str:
         """Return why this machine cannot read the source, or '' if it can."""
-        login, address = self._source
+        address = self._source_address
         try:
-            with contextlib.closing(DbaSession(login, address, job=Job.VERIFY)) as source:
+            with contextlib.closing(self._source().log_in(Job.VERIFY)) as source:
                 is_source = read_identity(source).name == self._source_name
         except (ServerError, OperationError) as error:
             return f"the login to {address} has failed: {str(error).rstrip('.;')}"
@@ -182,7 +181,7 @@ class SourceComparison:
         session = self._session
         server = Endpoint(session.login, self._address)
         verdict = compare_servers(
-            server, self._source, session.observer, scope=Scope.of_tables(names), on_wait=session.keep_alive
+            server, self._source(), session.observer, scope=Scope.of_tables(names), on_wait=session.keep_alive
         )
         for note in verdict.notes:
             session.observer.note(note)

@@ -10,6 +10,8 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult, open_binlogs
@@ -29,8 +31,11 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
         if request.from_archive:
             names.read_ddl(ServedBinlogs(context.client).read(criteria.since))
         try:
-            address = request.source or read_cluster(context.client).source
-            return connections.enter_context(closing(context.login.connect(address)))
+            login, address = context.login, request.source
+            if address is None:
+                cluster = read_cluster(context.client)
+                login, address, _ = ServerLogins(context, cluster, login, FillOptions()).endpoint(cluster.source)
+            return connections.enter_context(closing(login.connect(address)))
         except ServerError as error:
             raise OperationError(
                 "--column needs the names of columns from the source. Check --defaults-file and --source",

@@ -37,6 +37,12 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     """
     login = context.login
     cluster = read_cluster(context.client)
+    if cluster.is_standby:
+        raise OperationError(
+            f"this cluster is a standby, so Kingbus changes nothing on its source {cluster.source}",
+            Reason.IN_USE,
+            advice="Undo the transactions after the takeover, or if the source is a Kingbus cluster, with that cluster",
+        )
     wanted: NamedTransactions | UndoSearch
     if isinstance(request.transactions, UndoSearch):
         wanted = request.transactions

@@ -1,0 +1,126 @@
+"""The steps that a fill has only in a standby cluster, whose source belongs to someone else."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.api.connection import AdminError
+from kingbus_node.binlog.position import GTIDS_ON
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import change, missing_options
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
+from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.store.source_variables import SourceVariables, stored_variables
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.waiting import polling
+
+_LEADER_WAIT: Final = 60.0  # seconds, in which the leader logs in to a server that has just got its accounts
+_POLL_INTERVAL: Final = 0.3
+_TRUSTS_FUNCTIONS: Final = "log_bin_trust_function_creators"  # usually ON at providers, whose customers lack SUPER
+
+
+def check_external_source(session: DbaSession, cluster: ClusterView) -> None:
+    """Raise OperationError unless the server, of the same flavor, can replicate from the source and then replace it."""
+    metadata = cluster.state.metadata
+    variables = stored_variables(metadata)
+    if variables is None:
+        advice = Message("See ", suggest("status"), ", and try again")
+        raise OperationError(f"the cluster has not read the settings of {cluster.source}", Reason.BUSY, advice=advice)
+    for problem, advice_text in _problems(session, cluster, Dialect.of(metadata.source.version), variables):
+        raise OperationError(f"{cluster.source} {problem}. Nothing was copied", Reason.SETTINGS, advice=advice_text)
+
+
+def _problems(
+    session: DbaSession, cluster: ClusterView, source: Dialect, variables: SourceVariables
+) -> Iterator[tuple[str, str]]:
+    """Yield the phrase that follows the source's address, and the advice."""
+    own = session.dialect
+    series = ".".join(map(str, source.series))
+    if source.series > own.series:
+        yield (
+            f"runs {source.product} {series}, which the older {session.address} cannot replicate from",
+            f"Use servers with {source.product} {series} or newer",
+        )
+    # The grant tables had another layout before these versions.
+    oldest = (10, 4) if source.is_mariadb else (8, 0)
+    if source.series < oldest <= own.series:
+        yield (
+            f"runs {source.product} {series}, whose accounts cannot be copied to {session.address}",
+            f"Upgrade it, or a replica of it, to {source.product} {oldest[0]}.{oldest[1]} or newer first",
+        )
+    if cluster.by_position or cluster.state.metadata.gtid_mode != GTIDS_ON:
+        yield (
+            "has no GTIDs, which a takeover needs",
+            "Have its administrator set enforce_gtid_consistency = ON, and then gtid_mode step by step to ON",
+        )
+    if variables.binlog_filters:
+        yield (
+            f"has {variables.binlog_filters}, so a part of a copy would go out of date",
+            "Have its administrator remove that filter",
+        )
+
+
+def accept_same_functions(session: DbaSession, cluster: ClusterView) -> None:
+    """Make the server accept, for good, each CREATE FUNCTION that the source does. Its applier would stop at one."""
+    source = stored_variables(cluster.state.metadata)
+    if source is None or not source.global_values.get(_TRUSTS_FUNCTIONS):
+        return
+    wanted = {_TRUSTS_FUNCTIONS: "ON"}
+    if not session.can_persist and (missing := missing_options(session.variables(), wanted)):
+        session.observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
+    change(session, wanted, persist=True)
+
+
+def find_own_donors(cluster: ClusterView, server: Address) -> list[Address]:
+    """Return the other servers of the cluster that were compared with the source, and are up to date."""
+    return [
+        Address.parse(one.server, MYSQL_PORT)
+        for one in cluster.client.status().servers
+        if one.server != str(server) and one.compared_at is not None and one.state == "up"
+        if not (one.behind or one.errant_gtids or one.unfinished)
+    ]
+
+
+def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport) -> None:
+    """Name the accounts that the filled server lacks. If its copy is proven, record that as its comparison, which a
+    takeover needs. Raises OperationError and ServerError.
+    """
+    accounts = uncopied_accounts(session)
+    if accounts:
+        session.observer.note(f"These accounts of the source do not work on {session.address}: {'; '.join(accounts)}.")
+    if not cluster.manages(session.address):
+        return
+    # The copy of a server that was never compared proves nothing about the source.
+    is_donor_proven = report.origin not in cluster.managed or report.origin in cluster.state.metadata.comparisons
+    if report.proof is not Proof.EQUAL or not is_donor_proven:
+        verify = suggest("replicas verify", session.address)
+        session.observer.note(Message(f"Before {session.address} can take over, compare it with ", verify, "."))
+        return
+    session.observer.step(f"Tell the cluster that {session.address} equals the source")
+    identity = read_identity(session).key
+    started = time.monotonic()
+    failure = None
+    for _ in polling(_LEADER_WAIT, _POLL_INTERVAL, session.tick):
+        seconds = time.monotonic() - started
+        try:
+            cluster.client.record_comparison(
+                identity, seconds, equal=True, clear_mark=False, uncopied_accounts=accounts
+            )
+        except AdminError as error:  # the leader has not polled the server yet, or is changing
+            failure = error
+        else:
+            return
+    raise OperationError(
+        f"the cluster has not recorded that {session.address} equals the source",
+        Reason.UNFINISHED,
+        cause=failure or "",
+        advice=Message("See in ", suggest("status"), " whether the nodes can log in there, and run this again"),
+    )
