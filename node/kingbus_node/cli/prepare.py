@@ -83,6 +83,21 @@ ignore_replica_option: Final = click.option(
 @failover_option
 @rejoin_option
 @click.option(
+    "--standby-of",
+    metavar="HOST:PORT",
+    type=ServerAddress(),
+    multiple=True,
+    help="Make the cluster a standby of this server, which it only reads. SOURCE and the candidates are then your new, "
+    "empty servers. For another Kingbus cluster, repeat it for each node. For a running cluster that has its own "
+    "source, it only prepares `kingbus source hand-over`.",
+)
+@click.option(
+    "--standby-defaults-file",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="A MySQL option file with the account and the TLS options for --standby-of. The nodes get this login.",
+)
+@click.option(
     "--member",
     "members",
     metavar="HOST:PORT",
@@ -141,6 +156,8 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
     with needs_node_extra():
         from kingbus_node.jobs.changes.prepare import preparation
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+    if bool(options["standby_of"]) != bool(options["standby_defaults_file"]):
+        raise click.UsageError("give --standby-of and --standby-defaults-file together")
     request = PrepareRequest(server, directory=job.directory, **options)
     with job.running(server) as context:
         result = preparation.prepare_source(context, request)
@@ -148,6 +165,11 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
         left = list(result.work_left())
         commands = [] if job.dry_run or result.awaits else list(_next_commands(result))
         heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
+        if result.hands_over_to:
+            heading = (
+                "The cluster has its own source, so only source.standby was written. To become a standby of "
+                f"{', '.join(map(str, result.hands_over_to))}:"
+            )
         lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
         fields = {"servers": names, "work_left": [str(line) for line in left], "next": commands}
         print_outcome(fields, lines, form, dry_run=job.dry_run)
@@ -176,6 +198,13 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
     else:
         yield f"{spell(suggest('node --config', files.home / CONFIGURATION))}    # one node here, or:"
         yield spell(suggest("setup HOST HOST HOST", *to))
+    if result.hands_over_to:
+        yield spell(suggest("source hand-over"))
+    elif result.is_standby:
+        yield from (spell(suggest("candidates add", address, *to)) for address in result.empty)
+        yield spell(suggest("source take-over --dry-run"))
+    if result.hands_over_to or result.is_standby:
+        return
     account = "--user", REPLICAS_USER, "--password-file", files.home / REPLICAS_PASSWORD
     for address in result.empty:
         yield spell(suggest("replicas add", address, "--from", source, *to))

@@ -400,11 +400,12 @@ def test_new_cluster_is_as_strict_about_tls_as_the_option_file(pool, release):
         output = prepare(source, options=options).output  # it ends by logging in with the new settings
         return load(Path("cluster/kingbus.yaml"), {}).source, output
 
-    by_ca = "required" if release == MYSQL else "verify-ca"  # MySQL's key authenticates it, and a CA alone does not
-    for mode, expected in {"DISABLED": "preferred", "VERIFY_CA": by_ca, "REQUIRED": "required"}.items():
+    for mode, expected in {"DISABLED": "preferred", "VERIFY_CA": "verify-ca", "REQUIRED": "required"}.items():
+        source.sql("FLUSH LOCAL PRIVILEGES")
         settings, _ = prepared(mode)
-        assert (settings.tls.mode, settings.get_public_key) == (expected, False)
-        assert (settings.public_key_file is not None) == (release == MYSQL)
+        trusts_ca = mode == "VERIFY_CA" and release == MYSQL  # so the server's RSA key may change
+        assert (settings.tls.mode, settings.get_public_key) == (expected, trusts_ca)
+        assert (settings.public_key_file is not None) == (release == MYSQL and not trusts_ca)
         before = files()
         assert "which cluster/kingbus.yaml keeps" in prepared("VERIFY_IDENTITY")[1]
         assert files() == before

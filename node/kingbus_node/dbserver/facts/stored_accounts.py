@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.credentials import read_credentials
 from kingbus_node.dbserver.password_hashes import StoredPassword
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 
 SOCKET_PLUGINS: Final = ("auth_socket", "unix_socket")
 
@@ -30,9 +31,12 @@ _GRANTEE: Final = "CONCAT('''', User, '''@''', Host, '''')"  # as in USER_PRIVIL
 def is_stored(server: Queries, user: str, password: bytes, host: str | None = None) -> bool:
     """Return whether an account that is in effect would keep its password and global privileges in a restart.
 
-    Without a `host`, any account of that name will do. It needs SELECT on mysql.*, and raises ServerError.
+    Without a `host`, any account of that name will do, unless one with `STANDBY_HOST` is in effect. It needs SELECT on
+    mysql.*, and raises ServerError.
     """
     in_effect, stored = _read_privileges(server, user)
+    if host is None and f"'{user}'@'{STANDBY_HOST}'" in in_effect:
+        host = STANDBY_HOST
     for account in read_credentials(server, user):
         name = f"'{user}'@'{account.host}'"
         has_privileges = name in in_effect and in_effect[name] <= stored[name]

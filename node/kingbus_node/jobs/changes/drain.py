@@ -7,6 +7,7 @@ or sends a 5xx status.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -15,8 +16,9 @@ from typing import Literal
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.failover import Primary
+from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.dba.drain import DirectDrain
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
@@ -69,6 +71,7 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
     primary = request.primary
     failover = _failover_of(primary)
     is_source = primary is not None and primary.server == server
+    _refuse_external(context, request.server, is_source=is_source)
     why = _why_not_by_leader(request, failover)
     result = DirectDrainResult(server, "drained", warnings=[Message("the cluster could not do this: ", why)])
     try:
@@ -90,6 +93,22 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
         cause = Message(error, "\nThe cluster could not do this either: ", why)
         raise OperationError(f"{server} {outcome}", cause=cause) from error
     return result
+
+
+def _refuse_external(context: JobContext, server: Address, *, is_source: bool) -> None:
+    """Refuse a standby's source, as far as the cluster or its directory tells. A drain must not depend on either."""
+    is_external = False
+    with contextlib.suppress(AdminError):
+        is_external = is_source and context.client.status(local=True).is_standby
+    with contextlib.suppress(OperationError, ConfigError, OSError):
+        settings = context.cluster.source_settings()
+        is_external |= settings is not None and server in settings.standby.endpoints
+    if is_external:
+        raise OperationError(
+            f"{server} is the external source of a standby, which Kingbus never changes",
+            Reason.IN_USE,
+            advice="Name one of the cluster's own servers",
+        )
 
 
 def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> Text:

@@ -109,7 +109,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         local = resolve_hosts(hosts, request.port)
         check_reachable(hosts)
         version, shared = _find_source(request, has_remote=len(local) < len(hosts))
-        notes.append(f"Kingbus can replicate from {shared.source.endpoints[0]}. It is {version}.")
+        notes.append(f"Kingbus can replicate from {_first_source(shared.source).endpoints[0]}. It is {version}.")
     with locked(directory):
         if is_adding:
             write(directory, hosts, shared)
@@ -209,12 +209,18 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
 def _take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
     """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
     document, config = read_configuration(directory)
-    with check.log_in(config.source.endpoints[0], config.source.for_listed_servers()) as connection:
-        info = check.check_source(connection, config.source)
+    settings = _first_source(config.source)
+    with check.log_in(settings.endpoints[0], settings) as connection:
+        info = check.check_source(connection, settings)
     prepared = ClusterFiles(directory)
     # Only the files that the configuration names go to the hosts. The directory may hold others.
     written = {name: (directory / name).read_bytes() for name in prepared.named("")}
     return _describe(info), for_hosts(port, shared_sections(document), written)
+
+
+def _first_source(settings: SourceSettings) -> SourceSettings:
+    """Return the settings with which a new cluster reads its source, which for a standby is the external one."""
+    return settings.for_external_source() if settings.standby.endpoints else settings.for_listed_servers()
 
 
 def _describe(info: SourceInfo) -> str:

@@ -176,11 +176,12 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
 
 
 def _check_source(source: SourceSettings, findings: Findings) -> None:
-    """Read the names and passwords of the nodes' two accounts, and the servers' public keys."""
+    """Read the names and passwords of the nodes' accounts, and the servers' public keys."""
     failover = source.failover
     for prefix, user_file, password_file in (
         ("source.", source.user_file, source.password_file),
         ("source.failover.admin_", failover.admin_user_file, failover.admin_password_file),
+        ("source.standby.", source.standby.user_file, source.standby.password_file),
     ):
         with findings.checking(Refused):
             read_user(source.model_copy(update={"user_file": user_file}), f"{prefix}user_file")
@@ -191,6 +192,9 @@ def _check_source(source: SourceSettings, findings: Findings) -> None:
     if source.public_key_file is not None:
         with findings.checking(Refused):
             pinned_keys(source.public_key_file)
+    if source.standby.public_key_file is not None:
+        with findings.checking(Refused, about="source.standby"):
+            pinned_keys(source.standby.public_key_file)
 
 
 def _check_tls(config: Config, findings: Findings) -> None:
@@ -202,6 +206,7 @@ def _check_tls(config: Config, findings: Findings) -> None:
     others: dict[str, ServeTls | SourceTls | AdminTls] = {
         "serve": config.serve.tls,
         "source": config.source.tls,
+        "source.standby": config.source.standby.tls,
         "admin": config.admin.tls,
     }
     for name, tls in others.items():

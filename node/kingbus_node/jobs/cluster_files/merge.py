@@ -274,7 +274,7 @@ class Merge:
     def own_certificates(self) -> set[str]:
         """Return the names of the certificates and keys of which each of several hosts has its own."""
         config = self._configs[self._hosts[0]]
-        sections = (config.serve.tls, config.source.tls, config.admin.tls)
+        sections = (config.serve.tls, config.source.tls, config.source.standby.tls, config.admin.tls)
         names = layout.inside(path for tls in sections for path in (tls.cert, tls.key) if path)
         distinct = {name: {found[name] for found in self.files.found.values() if name in found} for name in names}
         return {name for name in names if 1 < len(distinct[name]) == len(self._hosts)}

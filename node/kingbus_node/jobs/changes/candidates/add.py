@@ -137,6 +137,7 @@ class _Addition:
         self._deployment = deployment
         self._files = deployment.files
         self._logins = read_logins(context, request.fill)
+        self._is_standby = self._client.status().is_standby
 
     def run(self) -> AddCandidateResult:
         """Inspect the server, and take the steps that its contents need."""
@@ -432,8 +433,9 @@ class _Addition:
             replaces_data=replaces_data,
             awaits_restarts=True,
             reads_only=options.reads_only,
+            only_candidates=self._is_standby,
         )
-        return prepare_servers(self._context, request, self._files, self._logins[-1])
+        return prepare_servers(self._context, request, self._files, own_login if self._is_standby else self._logins[-1])
 
     # An empty server
 
@@ -510,13 +512,14 @@ class _Addition:
         return self._client.primary()  # the time is up, so this attempt may raise
 
     def _await_ready(self, left: Sequence[Text]) -> AddCandidateResult:
-        """Wait until the leader could promote the server. While work is `left`, the source need not be protected."""
+        """Wait until the leader could promote the server. With work `left`, or in a standby, no source is protected."""
         self._observer.step(f"Wait until {self._server} can be promoted")
+        protects = not left and not self._is_standby
         problems: list[Text] = []
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             primary = self._await_leader()
-            if not (problems := self._problems(primary, expects_protection=not left)):
-                return AddCandidateResult(left, is_ready=True, protected_source=None if left else primary.server)
+            if not (problems := self._problems(primary, expects_protection=protects)):
+                return AddCandidateResult(left, is_ready=True, protected_source=primary.server if protects else None)
             if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):
                 break  # no wait removes errant transactions
         return AddCandidateResult([*left, *problems])
@@ -556,8 +559,8 @@ class _Addition:
 
 
 def _candidate(prepared: PrepareResult) -> ServerPlan:
-    """Return the plan of the new server, which follows that of the source."""
-    return prepared.servers[1]
+    """Return the plan of the new server, which follows that of the source. A standby's source has none."""
+    return prepared.servers[0 if prepared.is_standby else 1]
 
 
 def _is_unlisted(prepared: PrepareResult) -> bool:

@@ -70,6 +70,7 @@ class _Retirement:
         server = self._server
         settings = self._settings
         self._refuse_without_failover()
+        successor = self._standby_successor()
         # `polled` is None if the leader does not watch the server. Its `door` is the server's access mode, which is
         # None if the leader cannot reach it.
         polled = _check_role(self._client, server)
@@ -92,7 +93,7 @@ class _Retirement:
             elif is_listed:
                 self._close_to_writes(session, cluster, users)
             # A node that only the user can restart still has the old settings.
-            if not self._unlist(cluster.view.source):
+            if not self._unlist(successor or cluster.view.source):
                 return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
             cluster = read_running_cluster(self._client)
             self._refuse_if_promoted(cluster)
@@ -114,6 +115,25 @@ class _Retirement:
                 ),
             )
 
+    def _standby_successor(self) -> Address | None:
+        """Return the server that a standby's ``source.endpoints`` can name instead, or None in any other cluster.
+
+        Refuse a standby's external source, before any login there, and its last candidate.
+        """
+        if not self._client.status().is_standby:
+            return None
+        settings = self._settings
+        if self._server in settings.standby.endpoints:
+            raise OperationError(f"{self._server} is the external source of this standby, and no candidate")
+        for server in settings.servers:
+            if server not in (self._server, *settings.failover.read_replicas):
+                return server
+        raise OperationError(
+            f"{self._server} is the standby's only candidate. Nothing was changed",
+            Reason.IN_USE,
+            advice=Message("First run ", suggest("candidates add", "HOST:PORT")),
+        )
+
     def _close_to_writes(self, session: DbaSession | None, cluster: RunningCluster, users: Sequence[str]) -> None:
         """Keep applications from writing to the server. If it is unreachable, warn if they could once it returns."""
         if session is None:
@@ -124,7 +144,10 @@ class _Retirement:
         retired_server.close(session, cluster.view, users)
 
     def _unlist(self, source: Address) -> bool:
-        """Remove the server from the nodes' settings. Return False if they watch it until the user restarts them."""
+        """Remove the server from the nodes' settings. Return False if they watch it until the user restarts them.
+
+        `source` takes its place if it was the only endpoint.
+        """
         server = self._server
         if server in self._settings.servers:
             self._observer.step(f"Remove {server} from the cluster's settings")

@@ -9,11 +9,11 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.access import read_access
 from kingbus_node.dbserver.facts.channels import read_channels
-from kingbus_node.dbserver.facts.credentials import read_credentials
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.standby_accounts import read_own_credentials
 from kingbus_node.jobs.changes.prepare import failover_off
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.copies.cluster import ClusterView
@@ -97,7 +97,7 @@ def describe_leftovers(
     if session is None:
         names = [quote(user) for user in users]
     else:
-        names = [account.name for user in users for account in read_credentials(session, user)]
+        names = [account.name for user in users for account in read_own_credentials(session, user)]
     if names:
         statements = [f"DROP USER IF EXISTS {', '.join(names)}"]
         if session is not None and session.variables().get("super_read_only") == "ON":

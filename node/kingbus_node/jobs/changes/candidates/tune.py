@@ -48,22 +48,25 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
         )
     if context.client.primary().promotion is not None:
         raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
-    with _session(context, request.server) as session, _session(context, cluster.source) as source:
+    with contextlib.ExitStack() as stack:
+        session = stack.enter_context(_session(context, request.server))
+        # A standby's source belongs to someone else.
+        source = None if context.client.status().is_standby else stack.enter_context(_session(context, cluster.source))
         # A restore, fill, rewind or rebuild has begun to change the server, and has not finished.
         if command := unfinished_command(session):
             raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(cluster.source):
-            source_log = cluster.source_log(source.variables())
+            source_log = cluster.source_log(None if source is None else source.variables())
         with naming(request.server):
             change = plan_set_up(session, source_log, overrides=True)
             _refuse_unsafe(session, source_log, change)
             lines = lacking_option_lines(session, change)
             run_set_up(session, change)
             note_option_lines(session, lines)
-        with naming(cluster.source):
-            # Skip the source if it was the named server, or if another server has taken its address.
-            if request.server != cluster.source and read_identity(source).name == cluster.source_identity.name:
-                set_up_parallel_apply(source, source_log)
+        if source is not None and request.server != cluster.source:
+            with naming(cluster.source):
+                if read_identity(source).name == cluster.source_identity.name:  # no other server has taken its address
+                    set_up_parallel_apply(source, source_log)
     return TuneResult(change.values)
 
 

@@ -75,6 +75,7 @@ class _TurningOff:
         failover = settings.failover
         # After an edit of the files, the running nodes may still have failover on.
         is_on = failover.mode != "off" or self._cluster.has_failover
+        self._refuse_standby()
         self._check_cluster()
         with naming(source):
             session = self._log_in_to_source()
@@ -101,6 +102,15 @@ class _TurningOff:
             self._observer.note(_DRAIN_HOOK)
         left += [_describe_absent(server, why) for server, why in away.items()]
         return TurnOffResult(source, was_on, left)
+
+    def _refuse_standby(self) -> None:
+        if self._client.status().is_standby:
+            raise OperationError(
+                f"the cluster is a standby of {self._source}, and needs failover to manage its own servers. Nothing "
+                "was changed",
+                Reason.SETTINGS,
+                advice=Message("First run ", suggest("source take-over")),
+            )
 
     def _log_in_to_source(self) -> DbaSession:
         """Log in to the source, and refuse another server that has taken its address."""
@@ -188,6 +198,7 @@ class _TurningOff:
         def edit(section: Document) -> None:
             section["endpoints"] = [str(self._source)]
             section["failover"] = (section.get("failover") or {}) | {"mode": "off", "candidates": [*map(str, others)]}
+            section.pop("standby", None)  # left from before a takeover, and not valid without failover
 
         self._observer.step("Let the nodes stop managing the servers")
         self._files.change_source(edit)

@@ -3,6 +3,9 @@
 The change goes through the source's binlog. So it reaches every replica, also one that is away or is later filled from
 an older backup, and a failover cannot lose it. Only a server that the binlog does not reach is changed directly.
 
+A standby's servers are all changed directly, and so are accounts with `STANDBY_HOST` after its takeover. Through the
+binlog, the change would hit the accounts of another cluster that is a standby of this one.
+
 Each step compares the stored hashes with the passwords, so it can be repeated, and needs no login that would fail.
 """
 
@@ -27,7 +30,8 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.facts.channels import LOGIN_ERRORS
-from kingbus_node.dbserver.facts.credentials import Credentials, read_credentials
+from kingbus_node.dbserver.facts.credentials import Credentials
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST, read_own_credentials
 from kingbus_node.jobs.changes.prepare.account_log import LOGGED, UNLOGGED, AccountLog
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
@@ -58,6 +62,7 @@ class AccountChange:
     old: bytes = field(repr=False)
     new: bytes = field(repr=False)
     has_failover: bool
+    is_standby: bool  # so the first of the `servers` is a candidate like the others
 
     def check(self) -> None:
         """Refuse unless the source has the account, and the DBA's account can change it wherever that is needed."""
@@ -90,11 +95,17 @@ class AccountChange:
                         "--defaults-file an account that may set sql_log_bin",
                         Reason.PRIVILEGES,
                     )
-        if not is_logged:
+        if not is_logged and not self.is_per_server():
             source.session.observer.note(
                 f"Warning: the change of {self.user} stays out of the binlog, because {self._why_unlogged()}. Servers "
                 "that the nodes do not know, and earlier backups, keep the old password."
             )
+
+    def is_per_server(self) -> bool:
+        """Return whether each server has an account of its own, which no binlog changes."""
+        source = self.servers[0]
+        with naming(source.address):
+            return self.is_standby or any(account.host == STANDBY_HOST for account in self._accounts(source))
 
     def with_one_password(self) -> list[ServerPlan]:
         """Return the servers on which the new password replaces the old one at once."""
@@ -210,7 +221,7 @@ class AccountChange:
         over TLS if they know the server only by its public key.
         """
         # Only an account that applies to this machine, and needs no client certificate, can be tried from here.
-        accounts = [one for one in read_credentials(server.session, self.user) if one.admits_here]
+        accounts = [one for one in read_own_credentials(server.session, self.user) if one.admits_here]
         for password in (self.old, self.new):
             # Skip a password that is not valid at this step, such as the old one after its discard.
             if not accounts or not all(account.method_for(password) for account in accounts):
@@ -230,7 +241,7 @@ class AccountChange:
 
         A server that has missed an earlier change has neither, but under the same names as the source.
         """
-        found = read_credentials(server.session, self.user)
+        found = read_own_credentials(server.session, self.user)
         source = self.servers[0]
         own = [one for one in found if one.method_for(self.old) or one.method_for(self.new)]
         if own or server is source:
@@ -244,6 +255,8 @@ class AccountChange:
         If the source cannot log it, go on only if that is how it is meant to run: without failover, as a replica or
         read-only. Otherwise raise OperationError.
         """
+        if self.is_per_server():
+            return False
         source = self.servers[0]
         obstacle = AccountLog(source).obstacle
         if obstacle and (self.has_failover or not (source.channels or source.access.is_read_only)):

@@ -62,10 +62,15 @@ class RunningNodes:
     def view(self) -> ClusterView:
         return read_cluster(self._client())
 
+    def is_standby(self) -> bool:
+        return self._client().status(local=True).is_standby
+
     def servers(self) -> list[Address]:
-        """Return the servers that the nodes log in to, the current source first."""
-        source = self._client().source()
+        """Return the servers that the nodes log in to, the current source first. A standby's source is left out."""
         settings = self.files.config.source
+        if self.is_standby():
+            return list(settings.servers)
+        source = self._client().source()
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
         # If the status names no current source, assume the first endpoint.
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]

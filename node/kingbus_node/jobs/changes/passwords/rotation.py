@@ -20,23 +20,26 @@ from typing import Final
 
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cluster.filtered_replicas import replica_id
+from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
 from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.managed.lost_accounts import RESTORE_ACCOUNTS
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
 from kingbus_node.jobs.changes.passwords.channels import ClusterChannels
 from kingbus_node.jobs.changes.passwords.inventory import READ_TOKEN_OWNER, OwnerKind, Secret
 from kingbus_node.jobs.changes.passwords.nodes import KnownReaders, RunningNodes, describe_readers
 from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
-from kingbus_node.jobs.changes.prepare.accounts import generate_password
+from kingbus_node.jobs.changes.prepare.accounts import cluster_host, generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.suggestions import mention, suggest
 
@@ -321,7 +324,7 @@ class Rotation:
         """Return the change of each account that has one of these secrets, unless its old password is gone."""
         has_failover = self._nodes.files.config.source.failover.mode != "off"
         return [
-            AccountChange(servers, user, change.old, change.new, has_failover)
+            AccountChange(servers, user, change.old, change.new, has_failover, self._nodes.is_standby())
             for change in changes
             for user in change.secret.names(OwnerKind.ACCOUNT)
             if change.old is not None
@@ -337,22 +340,30 @@ class Rotation:
             for address in addresses:
                 is_source = not servers
                 if (session := self._log_in(address, Job.ATTACH, may_be_away=not is_source)) is None:
-                    self._accept_absence(address)
+                    self._accept_absence(address, servers[0])
                     continue
                 stack.callback(session.close)
                 with naming(address):
                     servers.append(ServerPlan(session))
             yield servers
 
-    def _accept_absence(self, address: Address) -> None:
+    def _accept_absence(self, address: Address, source: ServerPlan) -> None:
         """Refuse to go on without a server that does not respond. With ``--force``, only warn."""
-        problem = (
-            f"{address} does not respond. It gets the new passwords when it replicates again, but until then the nodes "
-            "cannot log in there. If it does not start replicating by itself, change the passwords once more"
+        outlook: Text = (
+            "It gets the new passwords when it replicates again, but until then the nodes cannot log in there. If it "
+            "does not start replicating by itself, change the passwords once more"
         )
+        reader = read_user(self._nodes.files.config.source)
+        with naming(source.address):
+            if self._nodes.is_standby() or cluster_host(source.session, reader) == STANDBY_HOST:
+                outlook = Message(
+                    "The nodes cannot log in there with the new passwords until you run ", RESTORE_ACCOUNTS
+                )
+        problem = Message(f"{address} does not respond. ", outlook)
         if not self._request.force:
-            raise OperationError(f"{problem}. Start it or retire it, or to go on without it, add --force", Reason.LOGIN)
-        self._observer.note_once(f"Warning: {problem}.")
+            advice = "Start it or retire it, or to go on without it, add --force"
+            raise OperationError(problem, Reason.LOGIN, advice=advice)
+        self._observer.note_once(Message("Warning: ", problem, "."))
 
     def _with_channels(
         self, changes: Sequence[SecretChange], action: Callable[[ClusterChannels, bytes], None]

@@ -9,6 +9,8 @@ missing.
 `preparation`      the order of the steps
 `sessions`         logs in, and refuses failover where a provider or a group has its own
 `configuration`    plans the nodes' configuration; `jobs.cluster_files.kubernetes` turns it into manifests
+`standby`          tells a standby, all of whose servers are candidates, from a cluster with its own source
+`external_source`  checks a standby's source, and writes ``source.standby``
 `short_waits`      the short waits for a failed source, for a new cluster that can rewind its former source
 `server_plan`      the settings that one server lacks
 `row_format`       binlog_format = ROW for all servers, and the parallel apply that depends on it

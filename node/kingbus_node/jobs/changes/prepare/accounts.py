@@ -166,6 +166,11 @@ def account_hosts(server: Queries, user: str) -> list[str]:
     return [str(host) for (host,) in server.query(f"SELECT Host FROM mysql.user WHERE User = {quote(user)}")]
 
 
+def cluster_host(server: Queries, user: str) -> str:
+    """Return the host part for new accounts of a cluster that has this user on the server."""
+    return STANDBY_HOST if STANDBY_HOST in account_hosts(server, user) else "%"
+
+
 def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
     if not (hosts := own_hosts(account_hosts(session, account.user))):

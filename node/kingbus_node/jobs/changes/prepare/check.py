@@ -8,6 +8,9 @@ import uuid
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -57,6 +60,15 @@ def public_key(server: Queries) -> str:
     return read_status(server, [_PUBLIC_KEY]).get(_PUBLIC_KEY, "")
 
 
+def key_text(key: RSAPublicKey) -> str:
+    return key.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo).decode()
+
+
+def ids_of_cluster(serving_id: int) -> set[int]:
+    """Return the ids that another cluster may use. It tells only the higher one of its `cluster_server_ids`."""
+    return {serving_id, *range(max(_FIRST_CLUSTER_ID, serving_id - _FIRST_CLUSTER_ID), serving_id)}
+
+
 def cluster_server_ids(taken: Collection[int]) -> tuple[int, int]:
     """Return a new cluster's ``source.server_id`` and ``serve.server_id``."""
     first, second = itertools.islice(
@@ -65,11 +77,10 @@ def cluster_server_ids(taken: Collection[int]) -> tuple[int, int]:
     return first, second
 
 
-def check_source(connection: ServerConnection, settings: SourceSettings) -> SourceInfo:
-    """Do what a node does before it reads the binlog. Raises ServerError."""
-    info = check_and_register(
-        connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
-    )
+def check_source(connection: ServerConnection, settings: SourceSettings, *, register: bool = True) -> SourceInfo:
+    """Do what a node does before it reads the binlog. For `register`, see `check_and_register`. Raises ServerError."""
+    replica = ReplicaIdentity(settings.server_id, str(uuid.uuid4()))
+    info = check_and_register(connection, settings, replica, _HEARTBEAT, None, register=register)
     check_may_list_binlogs(connection)
     return info
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, get_args
 
-from kingbus_node.config.schema import Failover, SourceSettings, TlsMode
+from kingbus_node.config.schema import Failover, SourceSettings, SourceTls, TlsMode
 from kingbus_node.dbserver.client.connection import read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
@@ -85,14 +85,16 @@ class _FirstFailoverEdit(_FailoverEdit):
 
 def has_failover(files: ClusterFiles, request: PrepareRequest) -> bool:
     """Return whether the cluster will have Kingbus's failover after this run."""
-    return bool(request.mode or request.candidates or request.rejoin) or (
-        files.exists and files.config.source.failover.mode != "off"
-    )
+    return _asks_for_failover(request) or (files.exists and files.config.source.failover.mode != "off")
+
+
+def _asks_for_failover(request: PrepareRequest) -> bool:
+    return bool(request.mode or request.candidates or request.rejoin or request.standby_of)
 
 
 def servers_to_prepare(files: ClusterFiles, request: PrepareRequest) -> list[Address]:
     """Return the named servers, the source first. Any server may have to be rewound, so that needs all of them."""
-    named = [request.source, *request.candidates]
+    named = [*request.candidates] if request.only_candidates else [request.source, *request.candidates]
     listed = files.config.source.servers if files.exists and request.rejoin == "rewind" else ()
     return [*named, *(address for address in listed if address not in named)]
 
@@ -113,7 +115,7 @@ def plan_configuration(
         has_nodes = False
         files.create(_new_configuration(request, server, taken))
     settings = files.config.source
-    if request.source not in settings.servers:
+    if not request.only_candidates and request.source not in settings.servers:
         raise OperationError(
             f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
             "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
@@ -159,8 +161,9 @@ def _plan_failover(
     # With ``--reads-only``, a server that is a candidate counts as new too, because it moves to the other list.
     listed = failover.read_replicas if request.reads_only else settings.servers
     added = [str(address) for address in request.candidates if address not in listed]
-    turns_on = failover.mode == "off" and bool(request.mode or request.candidates or request.rejoin)
-    if (turns_on or request.mode) and len(settings.servers) + len(added) < 2:
+    turns_on = failover.mode == "off" and _asks_for_failover(request)
+    is_standby = bool(request.standby_of or settings.standby.endpoints)  # all its servers are candidates
+    if (turns_on or request.mode) and not is_standby and len(settings.servers) + len(added) < 2:
         raise OperationError("failover needs a server to promote. Name one with --candidate")
     server_lists = _server_lists(failover, added, reads_only=request.reads_only)
     if turns_on:
@@ -209,29 +212,43 @@ def plan_tls(files: ClusterFiles, session: DbaSession, *, is_new: bool) -> None:
     """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
     tls = session.login.tls
     modes = get_args(TlsMode)
-    # A node that only verifies the CA does not send its password for caching_sha2_password. So if the server has a
-    # public key for that plugin, the nodes merely require TLS, and recognize the server by the key.
-    needs_key = tls.mode == "verify-ca" and bool(check.public_key(session))
-    mode = "required" if needs_key else tls.mode
     # The modes are ordered by strictness, so the nodes are already at least as strict.
-    if modes.index(mode) <= modes.index(files.config.source.tls.mode):
+    if modes.index(tls.mode) <= modes.index(files.config.source.tls.mode):
         return
     if not is_new:  # the cluster may have servers that this run cannot check
         session.observer.note(
             f"The option file asks for more than source.tls.mode: {files.config.source.tls.mode}, which "
-            f"{files.home / CONFIGURATION} keeps. Change it there if the nodes should use {mode}."
+            f"{files.home / CONFIGURATION} keeps. Change it there if the nodes should use {tls.mode}."
         )
         return
-    settings: Document = {"mode": mode}
-    if mode.startswith("verify") and tls.ca is not None:
-        settings["ca"] = SOURCE_CA
-        files.changes[files.home / SOURCE_CA] = read_certificates(tls.ca)
-    files.change_source(lambda source: source.update(tls=settings))
-    if needs_key:
-        session.observer.note(
-            "The nodes will require TLS, and authenticate the servers by their public keys instead of the CA. To "
-            "verify certificates, they need verify-identity (docs/reference/sources.md#authenticating-the-source)."
-        )
+    settings = plan_login_tls(files, tls, SOURCE_CA, may_ask_password=bool(check.public_key(session)))
+    files.change_source(lambda source: source.update(settings))
+    if settings.get("get_public_key"):
+        session.observer.note(describe_ca_trust(tls, "source"))
+
+
+def plan_login_tls(files: ClusterFiles, tls: SourceTls, ca_name: str, *, may_ask_password: bool) -> Document:
+    """Return the settings with which the nodes trust the same servers as an option file does, and add its CA.
+
+    `may_ask_password`: the server has caching_sha2_password. If only the CA is verified, the nodes then need leave to
+    send the password, because a public key is of no use inside TLS.
+    """
+    if tls.mode == SourceTls().mode:
+        return {}
+    settings: Document = {"tls": {"mode": tls.mode}}
+    if tls.mode.startswith("verify") and tls.ca is not None:
+        settings["tls"]["ca"] = ca_name
+        files.set(Path(ca_name), read_certificates(tls.ca))
+    if tls.mode == "verify-ca" and may_ask_password:
+        settings["get_public_key"] = True
+    return settings
+
+
+def describe_ca_trust(tls: SourceTls, section: str) -> str:
+    return (
+        f"Like your client, the nodes will send their password to any server with a certificate from {tls.ca} "
+        f"({section}.get_public_key). If that CA also signs other people's certificates, use VERIFY_IDENTITY."
+    )
 
 
 def name_accounts(

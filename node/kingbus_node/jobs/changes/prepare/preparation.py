@@ -25,6 +25,7 @@ from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare import (
     auto_position,
     check,
@@ -32,10 +33,12 @@ from kingbus_node.jobs.changes.prepare import (
     failover_off,
     foreign_semi_sync,
     row_format,
+    standby,
 )
-from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
+from kingbus_node.jobs.changes.prepare.accounts import cluster_host, plan_accounts
 from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
 from kingbus_node.jobs.changes.prepare.console import console_lines, row_format_advice
+from kingbus_node.jobs.changes.prepare.external_source import ExternalSource, open_external_source
 from kingbus_node.jobs.changes.prepare.failover_advice import account_warnings
 from kingbus_node.jobs.changes.prepare.gtid_mode import WITHOUT_GTIDS, GtidChange
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
@@ -53,11 +56,12 @@ from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, locked, pins_keys
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.plugin_settings import restore_settings
 from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention, shell_words
+from kingbus_node.util.suggestions import mention, shell_words, suggest
 
 _DEFAULT_SERVER_ID: Final = 1
 _START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
@@ -81,14 +85,15 @@ class PrepareResult:
     awaits: Prerequisite | None = None  # if one is missing, nothing was changed
     elsewhere: Sequence[Text] = ()  # the work that is left on members and replicas, in sentences
     is_running: bool = False  # whether the cluster of these files runs
+    is_standby: bool = False  # all `servers` are candidates
+    hands_over_to: Sequence[Address] = ()  # the run has only written these to ``source.standby``
 
     def work_left(self, *, on_source: bool = True) -> Iterator[Text]:
         """Yield the instructions for the DBA, line by line. Without `on_source`, leave out those for the source."""
-        source, *candidates = self.servers
-        if on_source:
-            yield from _work_on(source, is_source=True)
-        for server in candidates:
-            yield from _work_on(server, is_source=False)
+        for server in self.servers:
+            is_source = server is self.servers[0] and not self.is_standby
+            if on_source or not is_source:
+                yield from _work_on(server, is_source=is_source)
         yield from self.elsewhere
         if self.awaits:
             yield (
@@ -130,20 +135,51 @@ def prepare_servers(context: JobContext, request: PrepareRequest, files: Cluster
             "--member is for a source that another system fails over, but this cluster uses Kingbus's own failover. "
             "Name the server with --candidate instead"
         )
+    if request.standby_of:
+        standby.refuse_options(files, request)
     addresses = configuration.servers_to_prepare(files, request)
     with (
         open_servers(addresses, login, observer, failover=failover, logins=request.logins) as servers,
         contextlib.ExitStack() as stack,
-        naming(request.source),
+        naming(addresses[0]),
     ):
         listed = files.config.source.servers if files.exists else ()
-        for server in servers[1:]:
+        for server in servers if request.only_candidates else servers[1:]:
             if server.address not in listed:
                 refuse_second_name(server, [address for address in listed if address not in addresses], login)
-        preparation = _Preparation(request, files, servers, lambda one: open_replica(one, login, observer, stack))
+        external = None
+        if request.standby_of:
+            external_login = Login.read(request.standby_defaults_file)
+            external = stack.enter_context(open_external_source(request.standby_of, external_login, observer))
+            external.refuse_own(servers)
+        is_standby = standby.is_standby(context.client, files, request, servers)
+        if external is not None and not is_standby:
+            return _add_standby_section(request, files, servers, external)
+        open_server = partial(open_replica, login=login, observer=observer, stack=stack)
+        preparation = _Preparation(request, files, servers, open_server, is_standby=is_standby, external=external)
         if failover or request.gtids:
             preparation.find_cluster(context.client)
         return preparation.run()
+
+
+def _add_standby_section(
+    request: PrepareRequest, files: ClusterFiles, servers: Sequence[ServerPlan], external: ExternalSource
+) -> PrepareResult:
+    """Write only ``source.standby``, for a running cluster that has its own source."""
+    if files.config.source.failover.mode == "off":
+        raise OperationError(
+            "the cluster has its own source, and can hand over only with failover. Nothing was changed",
+            Reason.SETTINGS,
+            advice=Message("First run ", suggest("candidates add", "HOST:PORT")),
+        )
+    session = servers[0].session
+    external.plan_section(files)
+    external.check(files.config.source, servers, is_read=True)
+    if files.changes:
+        session.observer.step(f"Write {', '.join(map(str, files.changes))}")
+        session.perform(files.write, preview=lambda: None)
+    session.after_changes(lambda: external.check_login(files.config.source))
+    return PrepareResult(files, servers, is_running=True, hands_over_to=request.standby_of)
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +199,11 @@ class _FailoverPlan:
 
 
 class _Preparation:
-    """Prepares the `servers`, of which the first is the source. `open_server` logs in to a further replica."""
+    """Prepares the `servers`, of which the first is the source. `open_server` logs in to a further replica.
+
+    If the cluster `is_standby`, the first server is a candidate like the others. The `external` source is given only if
+    the user has named it in this run.
+    """
 
     def __init__(
         self,
@@ -171,16 +211,24 @@ class _Preparation:
         files: ClusterFiles,
         servers: Sequence[ServerPlan],
         open_server: Callable[[Address], ServerPlan],
+        *,
+        is_standby: bool,
+        external: ExternalSource | None,
     ) -> None:
         self._request = request
         self._files = files
         self._servers = servers
         self._open_server = open_server
-        self._source, *self._candidates = servers
+        self._is_standby = is_standby
+        self._external = external
+        self._source = servers[0]
+        self._candidates = servers if is_standby else servers[1:]
         self._observer = self._source.session.observer
         self._taken = {number for server in servers for number in check.used_server_ids(server.session)}
+        self._taken |= external.server_ids if external else set()
         self._is_running = files.exists and read_user(files.config.source) in self._source.readers()
         self._starts_with_failover = False  # this run turns failover on, for a cluster that is not installed yet
+        self._becomes_standby = False  # this run gives such a cluster the section ``source.standby``
         self._cluster: RunningCluster | None = None
         self._no_answer: Text = ""  # why a cluster that runs could not be asked
 
@@ -191,7 +239,7 @@ class _Preparation:
             return
         try:
             cluster = read_running_cluster(client)
-            if cluster.view.source_identity.name != self._source.identity.name:
+            if not self._is_own(cluster.view):
                 raise OperationError(
                     f"the cluster at --admin has the source {cluster.view.source}, which is not the server being "
                     "prepared"
@@ -206,6 +254,11 @@ class _Preparation:
             self._is_running = self._files.exists
             self._taken |= set(cluster.view.replicas.values())
 
+    def _is_own(self, cluster: ClusterView) -> bool:
+        if self._is_standby:
+            return self._request.only_candidates or cluster.manages(self._source.address)
+        return cluster.source_identity.name == self._source.identity.name
+
     def run(self) -> PrepareResult:
         """Plan the configuration and the accounts, refuse unsuitable servers, and prepare with or without failover."""
         request = self._request
@@ -214,10 +267,11 @@ class _Preparation:
         is_new = not files.exists
         listed = () if is_new else files.config.source.servers
         had_failover = not is_new and files.config.source.failover.mode != "off"
+        self._becomes_standby = self._is_standby and (is_new or not files.config.source.standby.endpoints)
         if self._cluster is not None:
             knows_rejoin = self._cluster.knows_rejoin
         else:  # nodes that cannot be asked may be of any release
-            knows_rejoin = not (files.hosts or self._is_running)
+            knows_rejoin = self._is_standby or not (files.hosts or self._is_running)
         self._starts_with_failover = configuration.plan_configuration(
             files, request, source, self._taken, knows_rejoin=knows_rejoin
         )
@@ -226,17 +280,16 @@ class _Preparation:
         configuration.plan_tls(files, source.session, is_new=is_new)
         reader, admin = configuration.name_accounts(files, request, self._servers)
         self._refuse_unsuitable(failover=admin is not None)
-        for server in self._candidates:
-            if self._is_replaced(server):
-                continue
-            with naming(server.address):
-                refuse_unrelated(server, source, is_listed=server.address in listed or self._reads_cluster(server))
+        self._refuse_unrelated(() if self._becomes_standby else listed)
+        if (external := self._external) is not None:
+            external.plan_section(files)
+            external.check(files.config.source, self._servers, is_read=not self._becomes_standby)
         self._plan_semi_sync(reader, admin, is_new=is_new)
         # There is an admin account exactly if failover will be on.
         result = self._without_failover(reader) if admin is None else self._with_failover(reader, admin)
         if note := undo_format_note(source):
             self._observer.note_once(note)
-        return replace(result, is_running=self._is_running)
+        return replace(result, is_running=self._is_running, is_standby=self._is_standby)
 
     def _without_failover(self, reader: NodeAccount) -> PrepareResult:
         """Prepare a source that Kingbus only reads from. Its account reaches the other members through the binlog."""
@@ -269,6 +322,8 @@ class _Preparation:
         source = self._source
         detached = [server for server in self._candidates if not server.channels]
         empty = [server for server in detached if self._is_replaced(server) or is_empty(server.session)]
+        # A server that failover manages gets its access mode from the leader.
+        unguarded = [server for server in empty if self._is_standby and not server.is_managed(admin.user)]
         self._plan_settings(admin, empty)
         gtids = self._plan_gtids()
         risks = list(self._plugin_risks())
@@ -279,10 +334,17 @@ class _Preparation:
             return PrepareResult(files, self._servers, awaits=Prerequisite.SEMI_SYNC_PLUGIN, elsewhere=risks)
         plan = self._plan_failover(reader, admin, gtids)
         on_replicas = self._carry_out(plan)
-        self._check_retention()
+        for server in unguarded:
+            self._make_read_only(server)
+        elsewhere: list[Text] = [*on_replicas]
+        if (external := self._external) is not None:
+            source.session.after_changes(lambda: external.check_login(files.config.source))
+            elsewhere += external.work_left()
+        elif not self._is_standby:
+            self._check_retention()
         self._advise_on_failover(reader, admin)
         direct = [server.address for server in self._candidates if server.replicates_from(source)]
-        return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=on_replicas)
+        return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=elsewhere)
 
     def _plan_failover(self, reader: NodeAccount, admin: NodeAccount, gtids: GtidChange | None) -> _FailoverPlan:
         """Plan the accounts, keys and parallel apply, and warn of what weakens a failover. This changes nothing."""
@@ -298,7 +360,7 @@ class _Preparation:
         self._compare_session_defaults()
         self._describe_rewind(admin)
         # The nodes cannot tell a source with a channel from a demoted one, so it stays unwritable after a restart.
-        for channel in source.channels:
+        for channel in () if self._is_standby else source.channels:
             problem = describe_leftover_channel(source.dialect, channel.name, channel.address)
             self._observer.note_once(f"Warning: {source.address} {problem};")
         return _FailoverPlan(reader, admin, account_statements, gtids)
@@ -309,7 +371,8 @@ class _Preparation:
         Return the work that turning GTIDs on has left.
         """
         files = self._files
-        self._write(files, files.write_without_failover)
+        # ``source.standby`` is not valid without failover, and no node is running that could notice it too early.
+        self._write(files, files.write if self._becomes_standby else files.write_without_failover)
         for server, statements in zip(self._servers, plan.account_statements, strict=True):
             with naming(server.address):
                 self._set_up_failover(server, statements)
@@ -344,6 +407,18 @@ class _Preparation:
                 )
             if problem:
                 raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
+
+    def _refuse_unrelated(self, listed: Sequence[Address]) -> None:
+        """Refuse a candidate that may belong to another topology. `listed` are the servers that the cluster knows."""
+        for server in self._candidates:
+            if self._is_replaced(server):
+                continue
+            with naming(server.address):
+                is_listed = server.address in listed or self._reads_cluster(server)
+                if not self._is_standby:
+                    refuse_unrelated(server, self._source, is_listed=is_listed)
+                elif not is_listed:
+                    standby.refuse_used(server)
 
     def _is_replaced(self, server: ServerPlan) -> bool:
         """Return whether the caller will delete this server's data, so that it counts as empty."""
@@ -382,6 +457,10 @@ class _Preparation:
         cluster = self._cluster
         if not source.dialect.has_gtid_mode:  # MariaDB always has GTIDs, so this change does nothing
             return GtidChange(source, (), None)
+        if self._is_standby:  # only its empty servers can lack GTIDs, and none of them may write a transaction
+            first, *others = [server for server in self._servers if server.lacks_gtids] or [source]
+            alone = GtidChange(first, others, None)
+            return alone if alone.plan(()) else None
         found = find_replicas(self._servers, self._request, cluster, self._open_server)
         if self._no_answer and source.lacks_gtids:
             found.obstacles.clear()  # without the cluster's answer, it would count as an unknown replica itself
@@ -410,7 +489,7 @@ class _Preparation:
         source = self._source
         user = None if is_new else reader.user
         if admin is not None:
-            if not source.is_managed(admin.user):
+            if not self._is_standby and not source.is_managed(admin.user):
                 foreign_semi_sync.refuse_takeover(source, self._candidates, user)
         elif foreign_semi_sync.is_on(source):
             has_others = foreign_semi_sync.is_served_by_others(source, user)
@@ -432,6 +511,8 @@ class _Preparation:
         them.
         """
         source = self._source
+        if self._is_standby:
+            return
         if not source.option_lines and "server_id" not in source.persist and reader.user not in source.readers():
             with contextlib.closing(source.session.login.connect(source.address)) as connection:
                 check.check_source(connection, self._files.config.source)
@@ -472,7 +553,7 @@ class _Preparation:
             with naming(server.address):
                 server.plan_settings(None if admin is None else admin.user)
             # A server that this run does not name may have the default id.
-            unwanted = clashing | {_DEFAULT_SERVER_ID} if server in empty else clashing
+            unwanted = clashing | {_DEFAULT_SERVER_ID} | self._external_ids(server) if server in empty else clashing
             server.plan_server_id(unwanted, self._taken | clashing)
             clashing.add(server.server_id)
             if (uuid := server.identity.uuid) and uuid in uuids:
@@ -483,12 +564,22 @@ class _Preparation:
         if admin is not None:
             row_format.plan_format(self._servers)
 
+    def _external_ids(self, server: ServerPlan) -> set[int]:
+        """Return the ids that a standby's empty server must not have: it would skip the transactions with its own."""
+        if (external := self._external) is not None:
+            may_clash = external.hides_writer and not server.has_generated_id
+            return external.server_ids | ({server.server_id} if may_clash else set())
+        if self._is_standby and self._cluster is not None:
+            return {self._cluster.view.source_identity.server_id}
+        return set()
+
     def _plan_account_statements(
         self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount
     ) -> dict[str, list[str]]:
         with naming(server.address):
             accounts = dict.fromkeys((reader, admin))
-            return plan_accounts(server, accounts, failover=True, resets_passwords=self._is_replaced(server))
+            host = STANDBY_HOST if self._is_standby else cluster_host(self._source.session, reader.user)
+            return plan_accounts(server, accounts, failover=True, resets_passwords=self._is_replaced(server), host=host)
 
     def _plan_keys(
         self, files: ClusterFiles, keys: Mapping[Address, str], reader: NodeAccount, admin: NodeAccount | None
@@ -530,6 +621,14 @@ class _Preparation:
         with warning_on_refusal(server.session):
             run_set_up(server.session, server.parallel)
             note_option_lines(server.session, server.parallel_lines)
+
+    def _make_read_only(self, server: ServerPlan) -> None:
+        """Keep writes away from a standby's empty server. MariaDB stays so by its lines in my.cnf."""
+        if not server.access.is_read_only:
+            self._observer.step(f"Make {server.address} read-only")
+            name = "super_read_only" if "super_read_only" in server.variables else "read_only"
+            with naming(server.address):
+                change(server.session, {name: "ON"}, persist=True)
 
     def _change_settings(self, server: ServerPlan) -> None:
         if server.persist:
@@ -614,7 +713,7 @@ class _Preparation:
         is_pending = bool(server.option_lines) or lacks_gtids
         with check.log_in(route(server.address), settings) as connection:
             # A running cluster has passed these checks, and would take a second registration for another reader.
-            if server is self._source and not is_pending and reader.user not in server.readers():
+            if server not in self._candidates and not is_pending and reader.user not in server.readers():
                 for warning in check.check_source(connection, settings).warnings:
                     self._observer.note(f"Warning: {warning}.")
                 if server.provider is not None and server.variables["binlog_format"] != "ROW":

@@ -31,3 +31,6 @@ class PrepareRequest:
     replaces_data: bool = False  # the named candidates count as empty, because the caller will empty them
     awaits_restarts: bool = False  # also leave it so while a candidate lacks lines in my.cnf
     reads_only: bool = False  # list the named candidates as read replicas
+    standby_of: Sequence[Address] = ()  # the external source of a standby, or the nodes of another cluster
+    standby_defaults_file: Path | None = None  # the option file with the nodes' login there
+    only_candidates: bool = False  # the cluster is a standby, so `source` is the external one, and is not opened

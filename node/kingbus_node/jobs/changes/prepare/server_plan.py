@@ -25,6 +25,7 @@ from kingbus_node.dbserver.parallel_safety import FORMAT, SourceLog
 from kingbus_node.util.problems import Text
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
+_MAX_SKIPPED_IDS: Final = 100
 _NET_TIMEOUT: Final = 10
 """Seconds of slave_net_timeout, for which a node that hangs can delay a failover of MariaDB."""
 _OPTION_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n", "\r": r"\r", "\t": r"\t"})
@@ -96,9 +97,9 @@ class ServerPlan:
             has_fence = "offline_mode" in read_persisted(self.session)
         else:
             has_fence = self.access.is_fenced
-        return has_fence or self._is_polled(admin)
+        return has_fence or self.is_polled(admin)
 
-    def _is_polled(self, admin: str) -> bool:
+    def is_polled(self, admin: str) -> bool:
         """Return whether a leader watches it now, which shows as a session of the account `admin`."""
         return any(session.user == admin for session in read_sessions(self.session))
 
@@ -161,7 +162,7 @@ class ServerPlan:
         }
         # Any existing fence will do, even if its text is not exactly the wanted one.
         actual = {**variables, "init_connect": wanted["init_connect"] if self.access.is_fenced else current}
-        if "init_connect" in changed and self._is_polled(admin):
+        if "init_connect" in changed and self.is_polled(admin):
             # A running cluster has unfenced it with SET GLOBAL, which hides how it started. Assume that my.cnf has
             # these lines, and leave it to the cluster's status to report if it does not.
             actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
@@ -177,10 +178,19 @@ class ServerPlan:
         # A server with server_id 0 cannot take part in replication, so it always gets another id.
         if self.server_id and self.server_id not in clashing:
             return
-        # The next free number could be that of a replica that is stopped, or that reads from the cluster.
+        free = (number for number in range(self._first_generated_id, STRIDE) if number not in taken)
+        self._change("server_id", str(next(free)))
+
+    @property
+    def _first_generated_id(self) -> int:
+        """The lowest free number could be that of a replica that is stopped, or that reads from the cluster."""
         seed = self.identity.uuid or str(self.address)
-        start = _FIRST_ID + zlib.crc32(seed.encode()) % (STRIDE // 2)
-        self._change("server_id", str(next(number for number in range(start, STRIDE) if number not in taken)))
+        return _FIRST_ID + zlib.crc32(seed.encode()) % (STRIDE // 2)
+
+    @property
+    def has_generated_id(self) -> bool:
+        """Whether `plan_server_id` has chosen its id, so that an unknown server is unlikely to have it too."""
+        return 0 <= self.server_id - self._first_generated_id < _MAX_SKIPPED_IDS
 
     def _change(self, name: str, value: str) -> None:
         """Plan a setting: with SET PERSIST if the server can, and otherwise as a line for my.cnf."""

@@ -16,6 +16,7 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.group import read_group
 from kingbus_node.dbserver.facts.management import read_management
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
@@ -70,22 +71,29 @@ def open_servers(
 def refuse_second_name(server: ServerPlan, listed: Sequence[Address], login: Login) -> None:
     """Refuse a new candidate that is one of the `listed` servers: under two names, it could be promoted under neither.
 
-    A lock tells them apart, because a new server may still have another's server_id. A listed server that is down, or
-    does not know `login`, is skipped. Raises OperationError.
+    A listed server that is down, or does not know `login`, is skipped. Raises OperationError.
     """
-    mark = f"{_LOCK}_{secrets.token_hex(8)}"
-    with naming(server.address):
-        get_lock(server.session, mark, 0)
     for address in listed:
-        holder = ""
+        is_same = False
         with contextlib.suppress(ServerError), contextlib.closing(login.connect(address)) as connection:
-            holder = connection.value(f"SELECT IS_USED_LOCK('{mark}')")
-        if holder:
+            is_same = has_same_server(server, connection)
+        if is_same:
             raise OperationError(
                 f"{server.address} is already listed as {address}. Nothing was changed",
                 Reason.IN_USE,
                 advice=f"Use the name {address}",
             )
+
+
+def has_same_server(server: ServerPlan, connection: Queries) -> bool:
+    """Return whether a connection leads to this server. Raises OperationError, and ServerError for the `connection`.
+
+    A lock tells them apart, because a new server may still have another's server_id.
+    """
+    mark = f"{_LOCK}_{secrets.token_hex(8)}"
+    with naming(server.address):
+        get_lock(server.session, mark, 0)
+    return bool(connection.value(f"SELECT IS_USED_LOCK('{mark}')"))
 
 
 def open_replica(address: Address, login: Login, observer: Observer, stack: contextlib.ExitStack) -> ServerPlan:

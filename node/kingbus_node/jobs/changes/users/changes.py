@@ -294,6 +294,12 @@ class _UsersChange:
             raise OperationError(
                 "the cluster cannot tell which server is its source", advice=Message("See ", suggest("status"))
             )
+        if self._status.is_standby:
+            raise OperationError(
+                f"the cluster is a standby, and changes no account on its source {endpoint}. Nothing was changed",
+                Reason.IN_USE,
+                advice=Message("Leave the user's query_as account as it is until after ", mention("source take-over")),
+            )
         address = Address.parse(endpoint, MYSQL_PORT)
         settings = self._files.config.source
         candidates = [one for one in settings.servers if one != address and settings.failover.mode != "off"]

@@ -59,7 +59,7 @@ class SharedSettings:
     @property
     def source_is_loopback(self) -> bool:
         """Whether the source or a candidate has a loopback address, which only nodes on its machine can reach."""
-        return any(server.is_loopback for server in self.source.servers)
+        return any(server.is_loopback for server in (*self.source.servers, *self.source.standby.endpoints))
 
 
 def shared_sections(document: Document) -> Document:
