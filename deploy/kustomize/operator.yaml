@@ -440,7 +440,7 @@ spec:
     - name: what-sees-secrets-is-new
       expression: >-
         oldObject == null || object.spec != oldObject.spec && (
-        ['endpoints', 'credentialsSecretRef', 'publicKeys', 'getPublicKey', 'tls', 'failover'].exists(key, object.spec.source[?key] != oldObject.spec.source[?key])
+        ['endpoints', 'credentialsSecretRef', 'publicKeys', 'getPublicKey', 'tls', 'failover', 'standby'].exists(key, object.spec.source[?key] != oldObject.spec.source[?key])
         || ['usersSecretRef', 'users'].exists(key, object.spec.?access[?key] != oldObject.spec.?access[?key])
         || ['secretRef', 'issuerRef', 'dnsNames'].exists(key, object.spec.?access.?tls[?key] != oldObject.spec.?access.?tls[?key])
         || ['image', 'archive', 'podTemplate', 'podSecurityContext', 'securityContext', 'imagePullSecrets', 'podLabels', 'podAnnotations', 'tolerations', 'priorityClassName', 'serviceAccountAnnotations'].exists(key, object.spec[?key] != oldObject.spec[?key]))
@@ -461,6 +461,12 @@ spec:
       expression: object.spec.source.?tls.?secretRef.?name.orValue('')
     - name: sourceAdmin
       expression: object.spec.source.?failover.?adminSecretRef.?name.orValue('')
+    - name: standby
+      expression: object.spec.source.?standby.?credentialsSecretRef.?name.orValue('')
+    - name: standbyTls
+      expression: object.spec.source.?standby.?tls.?secretRef.?name.orValue('')
+    - name: donor
+      expression: object.spec.source.?standby.?copyFrom.?credentialsSecretRef.?name.orValue('')
     - name: users
       expression: object.spec.?access.?usersSecretRef.?name.orValue('')
     - name: queryAs
@@ -515,6 +521,21 @@ spec:
         .name(variables.sourceAdmin).check('get').allowed()
       messageExpression: >-
         'this change requires permission to get Secret ' + variables.sourceAdmin + ', whose data it could expose: ask an administrator'
+    - expression: >-
+        variables.standby == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.standby).check('get').allowed()
+      messageExpression: >-
+        'this change requires permission to get Secret ' + variables.standby + ', whose data it could expose: ask an administrator'
+    - expression: >-
+        variables.standbyTls == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.standbyTls).check('get').allowed()
+      messageExpression: >-
+        'this change requires permission to get Secret ' + variables.standbyTls + ', whose data it could expose: ask an administrator'
+    - expression: >-
+        variables.donor == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.donor).check('get').allowed()
+      messageExpression: >-
+        'this change requires permission to get Secret ' + variables.donor + ', whose data it could expose: ask an administrator'
     - expression: >-
         variables.users == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.users).check('get').allowed()

@@ -115,6 +115,15 @@ def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration,
         fill = {"autoFill": {"credentialsSecretRef": {"name": "theirs"}, "toolImage": "mysql"}}
         filling = with_field(with_field(mine, "spec.source.getPublicKey", value=True), "spec.source.failover", fill)
         assert "Secret theirs," in await refusal(api, filling)
+        old = {"endpoints": [{"host": "old"}], "credentialsSecretRef": {"name": "mine"}}
+        theirs_ref = {"name": "theirs"}
+        for fields in (
+            {"credentialsSecretRef": theirs_ref},
+            {"tls": {"secretRef": theirs_ref}},
+            {"copyFrom": {"host": "donor", "credentialsSecretRef": theirs_ref}},
+        ):
+            standby = with_field(mine, "spec.source.standby", old | fields)
+            assert "Secret theirs," in await refusal(api, with_field(standby, "spec.source.failover.mode", "Manual"))
         certified = with_field(mine, "spec.access.tls", {"issuerRef": {"name": "any"}})
         most = with_field(mine, "spec.access.tls", {"secretRef": {"name": "mine"}})
         most = with_field(most, "spec.source.tls", {"mode": "VerifyCA", "secretRef": {"name": "mine"}})

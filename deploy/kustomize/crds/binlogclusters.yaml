@@ -660,6 +660,218 @@ spec:
                       candidates: []
                       after: 10s
                       rejoin: Manual
+                  standby:
+                    description: Makes a new cluster a standby of another source. The other fields then describe its own servers,
+                      which start empty. It can be removed after the takeover. Images of earlier releases do not accept it.
+                    type: object
+                    properties:
+                      endpoints:
+                        description: Addresses of that source, tried in order. A change restarts no pod.
+                        type: array
+                        maxItems: 8
+                        items:
+                          type: object
+                          properties:
+                            host:
+                              description: Host name or IP address, without a port.
+                              type: string
+                              pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: TCP port.
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                              format: int64
+                              default: 3306
+                          required:
+                          - host
+                          x-kubernetes-validations:
+                          - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                            message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                            fieldPath: .host
+                          - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                            message: 'host must not include a port: set the field port instead'
+                            fieldPath: .host
+                      credentialsSecretRef:
+                        description: Secret with the keys username and password of your account there, which has the privileges
+                          to replicate and to dump. Kingbus changes nothing on that server.
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                          username:
+                            description: The account's name, for a Secret that holds only its password.
+                            type: string
+                            pattern: ^\S([^\r\n]*\S)?$
+                            minLength: 1
+                            maxLength: 80
+                          usernameKey:
+                            description: 'The Secret''s key with the account''s name. Default: username.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                          passwordKey:
+                            description: 'The Secret''s key with the password. Default: password. With this field, username
+                              or usernameKey, pods get none of the Secret''s other passwords.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                        x-kubernetes-validations:
+                        - rule: '!has(self.username) || !has(self.usernameKey)'
+                          message: 'username and usernameKey exclude each other: remove one of them'
+                          fieldPath: .usernameKey
+                      tls:
+                        description: TLS settings for the connection to that source.
+                        type: object
+                        properties:
+                          mode:
+                            description: Disabled, Preferred, Required, VerifyCA or VerifyIdentity, with the meanings of MySQL's
+                              --ssl-mode.
+                            type: string
+                            enum:
+                            - Disabled
+                            - Preferred
+                            - Required
+                            - VerifyCA
+                            - VerifyIdentity
+                            default: Preferred
+                          secretRef:
+                            description: Secret with ca.crt to verify the source, and optionally a client certificate in tls.crt
+                              and tls.key. Only VerifyCA and VerifyIdentity require ca.crt.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              caKey:
+                                description: The Secret's key with the CA certificate. Pods then get no other key, and use
+                                  no client certificate. Set it, if only to ca.crt, for a Secret that holds a server's private
+                                  key.
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            nullable: true
+                        x-kubernetes-validations:
+                        - rule: '!(self.mode in [''VerifyCA'', ''VerifyIdentity'']) || has(self.secretRef)'
+                          message: 'modes VerifyCA and VerifyIdentity need a CA certificate: set secretRef to a Secret with
+                            the key ca.crt'
+                          fieldPath: .secretRef
+                        - rule: self.mode != 'Disabled' || !has(self.secretRef)
+                          message: 'secretRef is given but mode is Disabled: choose another mode, or remove secretRef'
+                          fieldPath: .mode
+                        - rule: '!has(self.secretRef) || !has(self.secretRef.caKey) || self.mode in [''VerifyCA'', ''VerifyIdentity'']'
+                          message: 'secretRef.caKey is given but this mode verifies no certificate: set mode to VerifyCA or
+                            VerifyIdentity'
+                          fieldPath: .mode
+                        default:
+                          mode: Preferred
+                      publicKeys:
+                        description: That source's RSA public keys (MySQL's public_key.pem), which authenticate it without
+                          a verified certificate.
+                        type: array
+                        maxItems: 8
+                        items:
+                          type: string
+                          pattern: ^\s*(-----BEGIN PUBLIC KEY-----[\sA-Za-z0-9+/=]+-----END PUBLIC KEY-----[\s\x00]*)+$
+                          maxLength: 4096
+                      getPublicKey:
+                        description: Send the password to any server behind these endpoints. Use it with tls.mode VerifyCA,
+                          or on a trusted network.
+                        type: boolean
+                        default: false
+                      takeOver:
+                        description: Take over as soon as that source is read-only. Setting it back undoes nothing.
+                        type: boolean
+                        default: false
+                      copyFrom:
+                        description: The server that failover.autoFill copies if the endpoints lead to another Kingbus cluster,
+                          which has no tables. The TLS settings of this section apply to it too.
+                        type: object
+                        properties:
+                          host:
+                            description: Host name or IP address, without a port.
+                            type: string
+                            pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                            minLength: 1
+                            maxLength: 253
+                          port:
+                            description: TCP port.
+                            type: integer
+                            minimum: 1
+                            maximum: 65535
+                            format: int64
+                            default: 3306
+                          credentialsSecretRef:
+                            description: Secret with the keys username and password of an account with the privileges for
+                              a dump.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              username:
+                                description: The account's name, for a Secret that holds only its password.
+                                type: string
+                                pattern: ^\S([^\r\n]*\S)?$
+                                minLength: 1
+                                maxLength: 80
+                              usernameKey:
+                                description: 'The Secret''s key with the account''s name. Default: username.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                              passwordKey:
+                                description: 'The Secret''s key with the password. Default: password. With this field, username
+                                  or usernameKey, pods get none of the Secret''s other passwords.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            x-kubernetes-validations:
+                            - rule: '!has(self.username) || !has(self.usernameKey)'
+                              message: 'username and usernameKey exclude each other: remove one of them'
+                              fieldPath: .usernameKey
+                        required:
+                        - host
+                        - credentialsSecretRef
+                        x-kubernetes-validations:
+                        - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                          message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                          fieldPath: .host
+                        - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                          message: 'host must not include a port: set the field port instead'
+                          fieldPath: .host
+                        nullable: true
+                    required:
+                    - endpoints
+                    - credentialsSecretRef
+                    x-kubernetes-validations:
+                    - rule: size(self.endpoints) > 0
+                      message: 'source.standby.endpoints is empty: name at least one host of that source'
+                      fieldPath: .endpoints
+                    nullable: true
                 required:
                 - endpoints
                 - credentialsSecretRef
@@ -688,6 +900,16 @@ spec:
                   message: 'source.failover.autoFill must verify a new server, whose public key is not known yet: give the
                     servers certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey'
                   fieldPath: .failover
+                - rule: '!has(self.standby) || self.failover.mode != ''Off'''
+                  message: source.standby needs source.failover.mode Manual or Automatic, which applies after the takeover
+                  fieldPath: .standby
+                - rule: '!has(self.standby) || self.standby.endpoints.all(e, !self.endpoints.exists(o, o.host == e.host &&
+                    o.port == e.port) && !(has(self.failover.candidates) && self.failover.candidates.exists(o, o.host == e.host
+                    && o.port == e.port)) && !(has(self.failover.readReplicas) && self.failover.readReplicas.exists(o, o.host
+                    == e.host && o.port == e.port)))'
+                  message: 'source.standby.endpoints names one of the cluster''s own servers: list only those in source.endpoints
+                    and source.failover, and the other source only in source.standby'
+                  fieldPath: .standby
                 - rule: self.failover.mode == 'Off' || self.semiSync
                   message: 'source.failover needs source.semiSync, without which a failover can lose commits: set it to true'
                   fieldPath: .semiSync
@@ -2642,7 +2864,7 @@ spec:
               conditions:
                 description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, SurvivesHostLoss, Healthy, Reconciling
                   and Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and
-                  with an archive also Archived.
+                  with an archive also Archived. With source.standby also Standby, and after the takeover LateCommits.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:

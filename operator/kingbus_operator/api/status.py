@@ -196,6 +196,7 @@ class Status(Model):
         max_length=16,
         description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, SurvivesHostLoss, Healthy, "
         "Reconciling and Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also "
-        "Filled, and with an archive also Archived.",
+        "Filled, and with an archive also Archived. With source.standby also Standby, and after the takeover "
+        "LateCommits.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]},
     )

@@ -511,6 +511,55 @@ class Failover(Model):
     )
 
 
+class Donor(Endpoint):
+    """A server that is copied, and the account for that."""
+
+    credentials_secret_ref: AccountRef = Field(
+        description="Secret with the keys username and password of an account with the privileges for a dump."
+    )
+
+
+class Standby(Model):
+    """A source that belongs to someone else, and that the cluster only reads until it takes over."""
+
+    RULES = (
+        Rule(
+            "size(self.endpoints) > 0",
+            "source.standby.endpoints is empty: name at least one host of that source",
+            "endpoints",
+        ),
+    )
+
+    endpoints: list[Endpoint] = Field(
+        max_length=8, description="Addresses of that source, tried in order. A change restarts no pod."
+    )
+    credentials_secret_ref: AccountRef = Field(
+        description="Secret with the keys username and password of your account there, which has the privileges to "
+        "replicate and to dump. Kingbus changes nothing on that server."
+    )
+    tls: SourceTls = Field(default=SourceTls(), description="TLS settings for the connection to that source.")
+    public_keys: list[PublicKey] = Field(
+        default_factory=list,
+        max_length=8,
+        description="That source's RSA public keys (MySQL's public_key.pem), which authenticate it without a verified "
+        "certificate.",
+    )
+    get_public_key: bool = Field(
+        default=False,
+        description="Send the password to any server behind these endpoints. Use it with tls.mode VerifyCA, or on a "
+        "trusted network.",
+    )
+    take_over: bool = Field(
+        default=False,
+        description="Take over as soon as that source is read-only. Setting it back undoes nothing.",
+    )
+    copy_from: Donor | None = Field(
+        default=None,
+        description="The server that failover.autoFill copies if the endpoints lead to another Kingbus cluster, which "
+        "has no tables. The TLS settings of this section apply to it too.",
+    )
+
+
 class Source(Model):
     """The server that the cluster replicates from."""
 
@@ -550,6 +599,22 @@ class Source(Model):
             "source.failover.autoFill must verify a new server, whose public key is not known yet: give the servers "
             "certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey",
             "failover",
+        ),
+        Rule(
+            "!has(self.standby) || self.failover.mode != 'Off'",
+            "source.standby needs source.failover.mode Manual or Automatic, which applies after the takeover",
+            "standby",
+        ),
+        Rule(
+            "!has(self.standby) || self.standby.endpoints.all(e, "
+            "!self.endpoints.exists(o, o.host == e.host && o.port == e.port) && "
+            "!(has(self.failover.candidates) && "
+            "self.failover.candidates.exists(o, o.host == e.host && o.port == e.port)) && "
+            "!(has(self.failover.readReplicas) && "
+            "self.failover.readReplicas.exists(o, o.host == e.host && o.port == e.port)))",
+            "source.standby.endpoints names one of the cluster's own servers: list only those in source.endpoints and "
+            "source.failover, and the other source only in source.standby",
+            "standby",
         ),
         Rule(
             "self.failover.mode == 'Off' || self.semiSync",
@@ -647,6 +712,11 @@ class Source(Model):
         default=Failover(),
         description="Switchover and failover of the source. The Service <name>-source points to the current source, "
         "and is deleted with the cluster.",
+    )
+    standby: Standby | None = Field(
+        default=None,
+        description="Makes a new cluster a standby of another source. The other fields then describe its own servers, "
+        "which start empty. It can be removed after the takeover. Images of earlier releases do not accept it.",
     )
 
     @property

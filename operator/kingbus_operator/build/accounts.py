@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus_operator.api.types import AccountRef, Json
+from kingbus_operator.api.types import AccountRef, Json, SourceTls
 from kingbus_operator.build.common import SECRET_MODE, Inputs, secret_volume
 
 PUBLIC_KEY: Final = "publicKey"
+STANDBY_VOLUME: Final = "standby"
 
 
 def node_accounts(inputs: Inputs) -> dict[str, AccountRef]:
@@ -24,14 +25,32 @@ def node_accounts(inputs: Inputs) -> dict[str, AccountRef]:
     return accounts
 
 
-def account_volume(volume: str, account: AccountRef, public_key: Json | None = None) -> Json:
+def standby_account(inputs: Inputs) -> dict[str, AccountRef]:
+    """Return the account of ``source.standby`` by the name of its volume, if that is set."""
+    standby = inputs.cluster.spec.source.standby
+    return {} if standby is None else {STANDBY_VOLUME: standby.credentials_secret_ref}
+
+
+def standby_volumes(inputs: Inputs) -> list[Json]:
+    """Return the volumes of ``source.standby``. The pod needs the `username_annotations` of `standby_account`.
+
+    They are optional, because the Secrets may be deleted together with the old source, and pods must still start.
+    """
+    standby = inputs.cluster.spec.source.standby
+    if standby is None:
+        return []
+    account = account_volume(STANDBY_VOLUME, standby.credentials_secret_ref, optional=True)
+    return [account, *_tls_volumes(f"{STANDBY_VOLUME}-tls", standby.tls, optional=True)]
+
+
+def account_volume(volume: str, account: AccountRef, public_key: Json | None = None, *, optional: bool = False) -> Json:
     """Build the volume with an account's files. The pod needs the `username_annotations` of the same volume.
 
     `public_key`: the result of `public_key_projection`, if the volume is to have that file too.
     """
     if not account.names_keys:
-        return secret_volume(volume, account.name)
-    sources = [_projection(account.name, account.keys), *([public_key] if public_key else [])]
+        return secret_volume(volume, account.name, optional=optional)
+    sources = [_projection(account.name, account.keys, optional=optional), *([public_key] if public_key else [])]
     if account.username is not None:
         # Unlike the ConfigMap, an annotation changes only with the pod, and so together with the password's key.
         field = {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{_annotation(volume)}']"}
@@ -52,15 +71,21 @@ def public_key_projection(inputs: Inputs) -> Json | None:
 
 def source_tls_volumes(inputs: Inputs) -> list[Json]:
     """Return the volume of ``source.tls.secretRef``, if that is set."""
-    ref = inputs.cluster.spec.source.tls.secret_ref
+    return _tls_volumes("source-tls", inputs.cluster.spec.source.tls)
+
+
+def _tls_volumes(volume: str, tls: SourceTls, *, optional: bool = False) -> list[Json]:
+    ref = tls.secret_ref
     if ref is None:
         return []
-    return [secret_volume("source-tls", ref.name, only=None if ref.ca_key is None else {"ca.crt": ref.ca_key})]
+    only = None if ref.ca_key is None else {"ca.crt": ref.ca_key}
+    return [secret_volume(volume, ref.name, optional=optional, only=only)]
 
 
-def _projection(secret: str, keys: Mapping[str, str]) -> Json:
-    """`keys` are by file name. None is optional, so that a misspelt key stops a rolling update at its first pod."""
-    return {"secret": {"name": secret, "items": [{"key": key, "path": path} for path, key in keys.items()]}}
+def _projection(secret: str, keys: Mapping[str, str], *, optional: bool = False) -> Json:
+    """`keys` are by file name. Unless they are `optional`, a misspelt one stops a rolling update at its first pod."""
+    source: Json = {"name": secret, "items": [{"key": key, "path": path} for path, key in keys.items()]}
+    return {"secret": source | ({"optional": True} if optional else {})}
 
 
 def _annotation(volume: str) -> str:

@@ -9,7 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from kingbus_operator.api.types import Backups, Json
-from kingbus_operator.build.accounts import account_volume, public_key_projection, source_tls_volumes
+from kingbus_operator.build.accounts import (
+    account_volume,
+    public_key_projection,
+    source_tls_volumes,
+    standby_account,
+    standby_volumes,
+)
 from kingbus_operator.build.common import CLUSTER_VARIABLE, CONFIG_DIR, MYSQL_PORT, Inputs, manifest
 from kingbus_operator.build.configmap import FILE, address, public_key_file, source_tls
 from kingbus_operator.build.job_pods import admin_options, admin_volumes, dump_tools_container, job_labels, job_pod
@@ -49,9 +55,12 @@ def backup_cron_job(inputs: Inputs) -> list[Json]:
 
 
 def _server(inputs: Inputs, backups: Backups) -> str:
-    """Return the server to dump. With failover, only the source's Service knows the current source."""
+    """Return the server to dump. With failover, only the source's Service knows the current source.
+
+    In a standby that Service leads nowhere, and the one for reads may lead each connection to another server.
+    """
     source = inputs.cluster.spec.source
-    if backups.from_ is None and source.is_routed:
+    if backups.from_ is None and source.is_routed and not inputs.is_standby:
         service = inputs.cluster.spec.services.source
         return f"{inputs.names.source}:{MYSQL_PORT if service is None else service.port}"
     return address(backups.from_ or source.endpoints[0])
@@ -83,9 +92,15 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     if backups.dump_every is not None:  # no step may starve the others by failing every night
         steps[0] += " || status=$?"
         steps.append(f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}')
-    if backups.verify_candidates:
+    standby = inputs.cluster.spec.source.standby if inputs.is_standby else None
+    # Another Kingbus cluster has no tables with which to compare.
+    if backups.verify_candidates and (standby is None or standby.copy_from is None):
         nodes = " ".join(admin_options(inputs, inputs.cluster.spec.replicas))
         verify = f"{kingbus} candidates verify {login} {nodes}"
+        if standby is not None:
+            # The login for its source is in the nodes' file. The volume's own subdirectories would be taken for hosts.
+            copy = f'export KINGBUS_CLUSTER_DIR="$(mktemp -d)"; cp {CONFIG_DIR}/config/{FILE} "$KINGBUS_CLUSTER_DIR"'
+            verify = f"( {copy}; {verify} )"
         # A comparison must neither delay nor prevent the next attempt at a backup that has failed.
         steps.append(f"{prune} || status={PRUNE_FAILED}")
         steps.append(f"case $status in 0|{PRUNE_FAILED}) {verify} || status={PRUNE_FAILED};; esac")
@@ -101,7 +116,7 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     files = [config_volume(inputs), account_volume("backup", account, public_key_projection(inputs))]
     if account.names_keys:
         files += source_tls_volumes(inputs)
-    files += archive_volumes(inputs)
+    files += [*standby_volumes(inputs), *archive_volumes(inputs)]
     if backups.prune_binlogs or backups.verify_candidates:
         files += admin_volumes(inputs)
     container: Json = {
@@ -111,7 +126,7 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     if inputs.cluster_id:  # it tells the cluster's own archive from others at the same URL
         container["env"] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}]
     tools = None if backups.tool_image is None else dump_tools_container(backups.tool_image)
-    accounts = {"backup": account}
+    accounts = {"backup": account} | standby_account(inputs)
     return job_pod(
         inputs, "backup", container, files=files, accounts=accounts, tools=tools, resources=backups.resources
     )

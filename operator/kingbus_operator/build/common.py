@@ -97,6 +97,9 @@ class Inputs:
     read_token: str = field(default="", repr=False)  # an empty one grants nothing
     read_token_name_taken: bool = False  # whether another application has a Secret ``<name>-read-token``
     one_pod_per_host: bool = False  # whether ``spread: Required`` is in effect
+    standby_certificate: bool = False  # whether the Secret of ``source.standby.tls`` has a client certificate
+    nodes_accept_standby: bool = True  # otherwise ``source.standby`` is left out of their file
+    is_standby: bool = False  # whether the cluster is one now. The spec may keep the section after the takeover
 
     @property
     def names(self) -> Names:

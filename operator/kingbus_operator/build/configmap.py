@@ -7,8 +7,8 @@ from decimal import Decimal
 import yaml
 
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Acknowledge, Endpoint, Json, Rejoin, TlsMode, User
-from kingbus_operator.build.accounts import PUBLIC_KEY
+from kingbus_operator.api.types import Acknowledge, Endpoint, Json, Rejoin, SourceTls, TlsMode, User
+from kingbus_operator.build.accounts import PUBLIC_KEY, STANDBY_VOLUME
 from kingbus_operator.build.common import (
     ADMIN_PORT,
     CONFIG_DIR,
@@ -22,6 +22,7 @@ from kingbus_operator.build.common import (
 
 FILE = "kingbus.yaml"
 PUBLIC_KEYS = "source-keys.pem"
+STANDBY_KEYS = "standby-keys.pem"
 USERS = "users.yaml"
 """The users file, next to the password files. It is kept in a Secret, because writing to it can add users."""
 QUERY_AS_DIR = ".query-as"
@@ -43,8 +44,9 @@ _MIN_CACHE, _MAX_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
 
 def configmap(inputs: Inputs) -> Json:
     data = {FILE: _yaml(node_config(inputs))}
-    if keys := inputs.cluster.spec.source.public_keys:
-        data[PUBLIC_KEYS] = "".join(f"{key.strip()}\n" for key in keys)
+    source = inputs.cluster.spec.source
+    files = {PUBLIC_KEYS: source.public_keys, STANDBY_KEYS: source.standby and source.standby.public_keys}
+    data |= {file: "".join(f"{key.strip()}\n" for key in keys) for file, keys in files.items() if keys}
     return manifest(inputs, "v1", "ConfigMap", inputs.names.config, data=data)
 
 
@@ -96,7 +98,7 @@ def config_digest(inputs: Inputs) -> str:
     files = {key: value for key, value in source.items() if key.endswith("_file")}
     if inputs.cluster.spec.source.trusts_by_address:
         files["endpoints"] = source["endpoints"]
-    files |= {key: source[key] for key in ("failover", "acknowledge", "get_public_key") if key in source}
+    files |= {key: source[key] for key in ("failover", "standby", "acknowledge", "get_public_key") if key in source}
     raft = {key: value for key, value in raft.items() if key != "peers"}
     return digest({**config, "raft": raft, "source": {**files, "tls": source["tls"]}})
 
@@ -182,13 +184,16 @@ def _archive(inputs: Inputs) -> Json:
 
 def source_tls(inputs: Inputs) -> dict[str, str]:
     """Return the node configuration's ``source.tls``."""
-    source = inputs.cluster.spec.source
-    tls = {"mode": _TLS_MODES[source.tls.mode]}
-    if source.tls.secret_ref is not None:
-        directory = f"{CONFIG_DIR}/source-tls"
-        if source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY):
+    return _tls(inputs.cluster.spec.source.tls, "source-tls", has_certificate=inputs.source_certificate)
+
+
+def _tls(wanted: SourceTls, volume: str, *, has_certificate: bool) -> dict[str, str]:
+    tls = {"mode": _TLS_MODES[wanted.mode]}
+    if wanted.secret_ref is not None:
+        directory = f"{CONFIG_DIR}/{volume}"
+        if wanted.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY):
             tls["ca"] = f"{directory}/ca.crt"
-        if inputs.source_certificate:
+        if has_certificate:
             tls |= {"cert": f"{directory}/tls.crt", "key": f"{directory}/tls.key"}
     return tls
 
@@ -244,7 +249,25 @@ def _source(inputs: Inputs) -> Json:
         "tls": source_tls(inputs),
         "start": start.gtid_set or start.position or start.from_.value.lower(),
         **({"failover": failover} if failover else {}),
+        **_standby(inputs),
     }
+
+
+def _standby(inputs: Inputs) -> Json:
+    """Return the key ``standby`` of the section ``source``, or {} if it is not used: older nodes reject it."""
+    standby = inputs.cluster.spec.source.standby
+    if standby is None or not inputs.nodes_accept_standby:
+        return {}
+    section: Json = {
+        "endpoints": [address(endpoint) for endpoint in standby.endpoints],
+        "user_file": f"{CONFIG_DIR}/{STANDBY_VOLUME}/username",
+        "password_file": f"{CONFIG_DIR}/{STANDBY_VOLUME}/password",
+        **({"public_key_file": f"{CONFIG_DIR}/config/{STANDBY_KEYS}"} if standby.public_keys else {}),
+        "get_public_key": standby.get_public_key,
+        "tls": _tls(standby.tls, f"{STANDBY_VOLUME}-tls", has_certificate=inputs.standby_certificate),
+        "take_over": standby.take_over,
+    }
+    return {"standby": section}
 
 
 def address(endpoint: Endpoint) -> str:

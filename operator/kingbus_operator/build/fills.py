@@ -4,9 +4,16 @@ from __future__ import annotations
 
 from kingbus_node.util.job_pod import client_container
 from kingbus_operator.api.types import AccountRef, AutoFill, Json
-from kingbus_operator.build.accounts import account_volume, node_accounts, public_key_projection, source_tls_volumes
+from kingbus_operator.build.accounts import (
+    account_volume,
+    node_accounts,
+    public_key_projection,
+    source_tls_volumes,
+    standby_account,
+    standby_volumes,
+)
 from kingbus_operator.build.common import CONFIG_DIR, Inputs, secret_volume
-from kingbus_operator.build.configmap import FILE
+from kingbus_operator.build.configmap import FILE, address
 from kingbus_operator.build.job_pods import admin_options, admin_volumes, job_pod
 from kingbus_operator.build.statefulset import archive_volumes, config_volume
 
@@ -17,12 +24,17 @@ def fill_pod(inputs: Inputs, fill: AutoFill, server: str) -> object:
     users = spec.access.users_secret_ref
     assert users is not None  # by a rule of the CRD
     accounts: dict[str, AccountRef] = node_accounts(inputs) | {"login": fill.credentials_secret_ref}
+    donor_options = []
+    if inputs.is_standby and spec.source.standby is not None and (donor := spec.source.standby.copy_from) is not None:
+        accounts["donor"] = donor.credentials_secret_ref
+        donor_options = [f"--from={address(donor)}", f"--from-login={CONFIG_DIR}/donor"]
     keys = {"source": public_key_projection(inputs)}
     files = [
         config_volume(inputs),
         *(account_volume(volume, account, keys.get(volume)) for volume, account in accounts.items()),
         secret_volume("replica", users.name, only={"password": fill.user}),
         *source_tls_volumes(inputs),
+        *standby_volumes(inputs),
         *archive_volumes(inputs),
         *admin_volumes(inputs),
     ]
@@ -35,6 +47,7 @@ def fill_pod(inputs: Inputs, fill: AutoFill, server: str) -> object:
             f"--user={fill.user}",
             f"--password-file={CONFIG_DIR}/replica/password",
             *admin_options(inputs, spec.replicas),
+            *donor_options,
             "--",
             server,
         ],
@@ -44,4 +57,5 @@ def fill_pod(inputs: Inputs, fill: AutoFill, server: str) -> object:
         "terminationMessagePolicy": "FallbackToLogsOnError",  # the operator may not read logs
     }
     tools = client_container(fill.tool_image)
+    accounts |= standby_account(inputs)
     return job_pod(inputs, "job", container, files=files, accounts=accounts, tools=tools, resources=fill.resources)

@@ -15,6 +15,8 @@ from kingbus_operator.build.accounts import (
     node_accounts,
     public_key_projection,
     source_tls_volumes,
+    standby_account,
+    standby_volumes,
     username_annotations,
 )
 from kingbus_operator.build.common import (
@@ -61,6 +63,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "source": {
         **dict.fromkeys(("endpoints", "flavor", "server_id", "semi_sync", "compression", "start", "public_keys"), True),
         "failover": {"revision", "auto_fill", "keep_keys", "rolling_update"},
+        "standby": {"copy_from"},
     },
     "access": {"users": True, "revision": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},
@@ -137,7 +140,7 @@ def _template_parts(inputs: Inputs) -> tuple[dict[str, str], dict[str, str], Jso
     annotations = {
         **_ANNOTATIONS,
         **(spec.pod_annotations or {}),
-        **username_annotations(node_accounts(inputs)),
+        **username_annotations(node_accounts(inputs) | standby_account(inputs)),
         CONFIG_ANNOTATION: config_digest(inputs),
         SPEC_ANNOTATION: _spec_digest(inputs),
     }
@@ -152,8 +155,13 @@ def _without_reloaded(inputs: Inputs) -> Inputs:
     spec = inputs.cluster.spec
     mode = FailoverMode.MANUAL if spec.source.is_routed else FailoverMode.OFF
     failover = Failover(mode=mode, admin_secret_ref=spec.source.failover.admin_secret_ref)
-    source = spec.source.model_copy(update={"endpoints": [], "public_keys": [], "failover": failover})
-    return replace(inputs, cluster=replace(inputs.cluster, spec=spec.model_copy(update={"source": source})))
+    servers: dict[str, object] = {"endpoints": [], "public_keys": []}
+    standby = spec.source.standby
+    if standby is not None:
+        standby = standby.model_copy(update=servers | {"get_public_key": False, "take_over": False})
+    source = spec.source.model_copy(update=servers | {"failover": failover, "standby": standby})
+    cluster = replace(inputs.cluster, spec=spec.model_copy(update={"source": source}))
+    return replace(inputs, cluster=cluster, nodes_accept_standby=True)
 
 
 def _spec_digest(inputs: Inputs) -> str:
@@ -336,6 +344,7 @@ def _volumes(inputs: Inputs) -> list[Json]:
         account_volume("source", accounts.pop("source"), public_key_projection(inputs)),
         *source_tls_volumes(inputs),
         *(account_volume(volume, account) for volume, account in accounts.items()),
+        *standby_volumes(inputs),
         *archive_volumes(inputs),
     ]
     if spec.access.users_secret_ref is not None and spec.access.users:

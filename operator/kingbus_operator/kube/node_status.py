@@ -17,6 +17,7 @@ from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Memb
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, NextFailover, Protection, SavedErrant, ServerHealth
 from kingbus_node.api.placement import PlacedMember, Placement
 from kingbus_node.api.source import Source, SourceDetails
+from kingbus_node.api.standby import Standby
 from kingbus_node.api.typed_messages import MESSAGE_KEY, decode_messages
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import FOR_PLUGIN
@@ -61,6 +62,7 @@ _USED_ITEMS = {
     "saved_errant": slice(-_MAX_ITEMS, None),
     "nodes": slice(-_MAX_ITEMS, None),
     "foreign": slice(-_MAX_ITEMS, None),
+    "obstacles": slice(_MAX_REASONS),
     "critical_hosts": slice(_MAX_ITEMS),
     MESSAGE_KEY: slice(_MAX_PARTS),
     "command": slice(_MAX_PARTS),
@@ -116,6 +118,10 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         rejoins=tuple(_rejoin(one.server, one.rejoin) for one in status.servers if one.rejoin is not None),
         saved_errant=None if response.get("saved_errant") is None else _undismissed_errant(status),
         placement=_placement(status.placement),
+        supports_standby=isinstance(response.get("is_standby"), bool),
+        is_standby=status.is_standby,
+        standby=_standby(status.standby),
+        takeover=status.takeover,
     )
 
 
@@ -266,6 +272,13 @@ def _placement(placement: Placement | None) -> Placement | None:
         advice=_for_plugin(placement.advice)[:_MAX_REASON_LENGTH],
         members=tuple(members),
     )
+
+
+def _standby(standby: Standby | None) -> Standby | None:
+    if standby is None:
+        return None
+    obstacles = tuple(_brief(_for_plugin(obstacle)) for obstacle in standby.obstacles)
+    return replace(standby, obstacles=obstacles, waiting_for=_brief(_for_plugin(standby.waiting_for)))
 
 
 def _source_change(status: Status) -> SourceChangeView | None:

@@ -10,6 +10,7 @@ from kingbus_operator.api import KIND
 from kingbus_operator.planning.actions import Action, BootstrapCluster, MarkVolume, Step
 from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.quorum import Quorum
+from kingbus_operator.planning.standby import may_bootstrap
 from kingbus_operator.planning.volume_ownership import (
     SurvivingMembers,
     all_are_empty,
@@ -38,6 +39,8 @@ def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     if observed.cluster_id != claim.cluster:
         # This reconciliation writes the id to the status.
         yield Step(f"preparing to bootstrap cluster {claim.cluster} on volume {claim.name}")
+    elif all_are_empty(observed) and not may_bootstrap(desired.cluster.spec.source, observed):
+        yield Step("waiting for all nodes to have source.standby as the spec has it")
     elif pod is not None and pod.node is not None and all_are_empty(observed):
         # If a volume is no longer empty (`kingbus init` in another pod, or a retained volume), bootstrap would create a
         # second cluster.

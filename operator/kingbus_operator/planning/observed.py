@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from kingbus_node.api.placement import Placement
+from kingbus_node.api.standby import Standby, Takeover
 from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, OWN, RESTARTED_ANNOTATION, Certificates
@@ -210,6 +211,10 @@ class NodeView:
     rejoins: tuple[RejoinView, ...] = ()
     saved_errant: tuple[SavedErrantView, ...] | None = None  # those not dismissed; None if not reported
     placement: Placement | None = None  # None if not reported
+    supports_standby: bool = False
+    is_standby: bool = False  # of an empty node: whether its file would make a new cluster one
+    standby: Standby | None = None
+    takeover: Takeover | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,6 +296,7 @@ class Observed:
     optional_kinds: frozenset[str] = frozenset()
     source_certificate: bool | None = False
     """Whether the Secret of ``source.tls`` has tls.crt and tls.key; None if it does not exist."""
+    standby_certificate: bool | None = False  # the same for ``source.standby.tls``
     source_key: bool | None = False
     """Whether the Secret of ``source.credentialsSecretRef`` has publicKey; None if it does not exist."""
     query_as_disabled: frozenset[str] = frozenset()

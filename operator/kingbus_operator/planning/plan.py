@@ -56,7 +56,7 @@ from kingbus_operator.planning.bootstrap import archive_problems, mark_volumes, 
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
 from kingbus_operator.planning.initial_placement import with_initial_placement
-from kingbus_operator.planning.newer_settings import without_unknown_settings
+from kingbus_operator.planning.newer_settings import nodes_accept, without_unknown_settings
 from kingbus_operator.planning.observed import (
     ClaimView,
     Desired,
@@ -73,9 +73,10 @@ from kingbus_operator.planning.reads import empty_stale_read_service, read_name_
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
 from kingbus_operator.planning.server_updates import ClusterState, ServerUpdate, plan_server_update
-from kingbus_operator.planning.servers import takes_writes
+from kingbus_operator.planning.servers import has_working_source
 from kingbus_operator.planning.sizing import pods_wanted, target_size
 from kingbus_operator.planning.spread import keeps_one_pod_per_host
+from kingbus_operator.planning.standby import is_standby, removed_problem, unsupported_problems
 from kingbus_operator.planning.steps import due_steps
 from kingbus_operator.planning.unlisted_source import is_handing_over, unlisted_source, unlisted_source_problem
 from kingbus_operator.planning.updates import current_release, delay_reason, has_template, with_live_template
@@ -142,6 +143,8 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     unlisted = None if view is None else unlisted_source(desired.cluster.spec.source, view.node)
     if unlisted is not None and unlisted in _live_configuration(desired, observed):  # the pods' file still lists it
         return _plan_to_keep_source(desired, observed, view, unlisted)
+    if desired.cluster.spec.source.standby is None and is_standby(observed):  # its nodes need the section
+        return Plan(_service_repairs(desired, observed, view), problems=(removed_problem(),))
 
     pods = pods_wanted(desired, observed, view)
     wanted = _build_objects(desired, observed, pods)
@@ -168,10 +171,14 @@ def _plan_while_paused(desired: Desired, observed: Observed) -> Plan:
 
 def _plan_to_keep_source(desired: Desired, observed: Observed, view: Quorum | None, source: str) -> Plan:
     """Apply nothing of a spec that leaves out the current `source`. Only keep the Services leading to the nodes."""
-    repairs = (*_update_labels(observed, view), *_repair_leader_service(desired, observed, view))
+    repairs = _service_repairs(desired, observed, view)
     if is_handing_over(source, observed):
         return Plan(repairs, f"waiting for {source}, whose pod is stopping, to hand over to a listed server")
     return Plan(repairs, problems=(unlisted_source_problem(source),))
+
+
+def _service_repairs(desired: Desired, observed: Observed, view: Quorum | None) -> tuple[Action, ...]:
+    return *_update_labels(observed, view), *_repair_leader_service(desired, observed, view)
 
 
 def _plan_changes(
@@ -223,6 +230,7 @@ def _plan_changes(
         *reload_problems(reloading),
         *read_name_problems(inputs),
         *_read_token_problems(inputs),
+        *unsupported_problems(desired.cluster.spec.source, observed),
         *servers.problems,
     ]
     if unlisted is not None:
@@ -292,7 +300,7 @@ def _update_servers(
     if (update := desired.cluster.spec.source.rolling_update) is None:
         return ServerUpdate()
     leader = None if view is None else view.node
-    cluster = ClusterState(leader, takes_writes(desired, observed, leader), are_nodes_settled)
+    cluster = ClusterState(leader, has_working_source(desired, observed, leader), are_nodes_settled)
     return plan_server_update(update, observed.server_set, cluster)
 
 
@@ -333,6 +341,9 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         read_token=desired.read_token,
         read_token_name_taken=_is_read_token_name_taken(desired, observed),
         one_pod_per_host=keeps_one_pod_per_host(desired.cluster.spec, observed),
+        standby_certificate=_secret_has_key(observed.standby_certificate, "standby-tls/tls.crt", live),
+        nodes_accept_standby=nodes_accept("standby", desired.cluster, observed, live),
+        is_standby=desired.cluster.spec.source.standby is not None and is_standby(observed) is not False,
     )
 
 
@@ -554,8 +565,8 @@ def _delete_removed_claims(desired: Desired, observed: Observed, view: Quorum | 
 def _update_source(
     desired: Desired, observed: Observed, view: Quorum | None, inputs: Inputs, statefulset: Json
 ) -> Iterator[Action]:
-    """Update the source settings in the cluster metadata where the spec differs."""
-    if view is None or view.node.source.configured is None:
+    """Update the source settings in the cluster metadata where the spec differs. A standby uses only its file."""
+    if view is None or view.node.source.configured is None or view.node.is_standby:
         return
     stored = view.node.source.settings
     settings = source_settings(inputs)

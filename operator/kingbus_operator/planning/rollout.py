@@ -1,7 +1,8 @@
 """The conditions Reconciling and Stalled, by which Flux, Helm and Argo CD judge a rollout.
 
 The library kstatus reads these two before Ready, which covers only the nodes. They also cover the database: a rollout
-has not finished while applications cannot write. At most one of the two is True.
+has not finished while applications cannot write, except in a standby that is not asked to take over. At most one of the
+two is True.
 
 Stalled makes those tools give up at once, and perhaps roll back. But most obstacles pass by themselves: a volume is
 provisioned, an autoscaler adds a host, a controller creates a Secret, a server starts. So an obstacle stalls the
@@ -20,7 +21,8 @@ from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.conditions import Condition, stored_conditions
 from kingbus_operator.planning.observed import Desired, NodeView, Observed
-from kingbus_operator.planning.servers import is_source_failing, takes_writes
+from kingbus_operator.planning.servers import has_working_source, is_source_failing
+from kingbus_operator.planning.standby import STANDBY
 
 PROGRESS_DEADLINE: Final = timedelta(minutes=10)  # the default of a Deployment
 
@@ -37,6 +39,7 @@ _LASTING_PROBLEMS: Final = frozenset(
         "ServerUpdateFailed",
         "SeveralClusters",
         "SourceNotListed",
+        "StandbyRemoved",
         "UsersListedTwice",
         "VolumeExpansionUnsupported",
     )
@@ -126,10 +129,13 @@ def _why_waiting(desired: Desired, observed: Observed, leader: NodeView | None, 
         return ready.reason, ready.message
     if not (connected := by_kind["SourceConnected"]).holds:
         return "SourceNotConnected", connected.message
-    if desired.cluster.spec.source.has_failover and not takes_writes(desired, observed, leader):
+    if desired.cluster.spec.source.has_failover and not has_working_source(desired, observed, leader):
         return "NoWritableServer", Message("no server takes the applications' writes: see ", suggest("source primary"))
     if (filled := by_kind.get("Filled")) is not None and not filled.holds:
         return "NotFilled", filled.message
+    standby = desired.cluster.spec.source.standby
+    if standby is not None and standby.take_over and by_kind[STANDBY].holds:
+        return "NotTakenOver", by_kind[STANDBY].message
     if report.server_progress is not None:
         return "UpdatingServers", report.server_progress
     if not report.is_applied:

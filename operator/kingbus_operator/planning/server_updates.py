@@ -9,6 +9,8 @@ Kubernetes would replace the highest ordinal first, whatever its role. The rules
 3. The source is stopped only if an updated server can replace it at once.
 4. A server that is of no use as it is gets the new template without those conditions, because that may be the cure. It
    waits only until the updated servers have started.
+
+A standby has only replicas, and reading its source takes the place of the applications' writes.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ class ClusterState:
     """The facts about the Kingbus cluster on which a restart depends."""
 
     leader: NodeView | None
-    takes_writes: bool
+    has_working_source: bool
     are_nodes_settled: bool  # whether the nodes have this spec, and none is being restarted, added or removed
 
 
@@ -119,7 +121,7 @@ def _is_useless(server: _Server, cluster: ClusterState) -> bool:
     has_timed_out = not pod.ready and pod.seconds_since_change >= UNREADY_TIMEOUT
     if not pod.running:
         return pod.stuck is not None or has_timed_out
-    if not has_timed_out or cluster.takes_writes or cluster.leader is None or server.report is None:
+    if not has_timed_out or cluster.has_working_source or cluster.leader is None or server.report is None:
         return False
     if not pod.started and cluster.leader.executed:
         return False  # it may be in a crash recovery, which would begin again
@@ -136,8 +138,8 @@ def _why_not_now(server: _Server, updated: list[_Server], servers: list[_Server]
     if unlisted := [other.pod.name for other in servers if other.report is None]:
         return f"the leader does not manage the server of pod {unlisted[0]}"
     assert server.report is not None
-    if not cluster.takes_writes:
-        return "no server takes writes"
+    if not cluster.has_working_source:
+        return "the standby does not read its source" if cluster.leader.is_standby else "no server takes writes"
     if server.report.unfinished:
         return "a fill, a rewind or a rebuild is changing its data"
     for other in updated:

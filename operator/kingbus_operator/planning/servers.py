@@ -10,12 +10,19 @@ from kingbus_operator.planning.actions import Event
 from kingbus_operator.planning.observed import Desired, NodeView, Observed, ServerView, SourceChangeView, dig, dig_list
 
 
-def takes_writes(desired: Desired, observed: Observed, leader: NodeView | None) -> bool:
+def _takes_writes(desired: Desired, observed: Observed, leader: NodeView | None) -> bool:
     """Return whether the source's Service leads to a server, and the leader knows of no failure of that server."""
     name = Names(desired.cluster.name, desired.cluster.namespace).source
     if leader is None or not dig_list(observed.objects.get(("EndpointSlice", name)), "endpoints"):
         return False
     return not is_source_failing(leader)
+
+
+def has_working_source(desired: Desired, observed: Observed, leader: NodeView | None) -> bool:
+    """Return whether applications can write, or in a standby, whether the cluster reads its source."""
+    if leader is not None and leader.is_standby:
+        return leader.source.state == "connected"
+    return _takes_writes(desired, observed, leader)
 
 
 def is_source_failing(leader: NodeView) -> bool:

@@ -14,6 +14,7 @@ generation that the leader has put into effect, so ``kubectl wait`` does not tak
 - **SourceRoutable**, with ``source.failover``: no server's Service prevents failover from working.
 - **SurvivesHostLoss**: writes go on after the loss of any one host. No other condition depends on it.
 - **Archived**, with ``archive``: all but the last few minutes of binlog are archived.
+- **Standby** and **LateCommits**, with ``source.standby``: see `standby`.
 - **Reconciling** and **Stalled**: see `rollout`.
 """
 
@@ -37,6 +38,7 @@ from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.rejoins import rejoin_events, rejoin_status
 from kingbus_operator.planning.rollout import Report, rollout_conditions, stalled_conditions
 from kingbus_operator.planning.servers import servers_status, source_events
+from kingbus_operator.planning.standby import STANDBY, standby_conditions
 from kingbus_operator.planning.volume_ownership import foreign_pods, own_cluster, required_volumes
 
 _MAX_TEXT_LENGTH = 4096
@@ -51,7 +53,7 @@ _ESTIMATE_JITTER_SECONDS: Final = 0.5
 """The estimate of a failover's duration is replaced only if it has changed by more than both of these."""
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 _POSITIVE: Final = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Filled", "Archived")
-_WITH_DURATIONS: Final = frozenset(("Archived", "Healthy", "Reconciling", "Stalled"))  # in their messages
+_WITH_DURATIONS: Final = frozenset(("Archived", "Healthy", "Reconciling", "Stalled", STANDBY))  # in their messages
 _FROM_LEADER: Final = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "Filled", "Archived", "Healthy")
 
 
@@ -101,6 +103,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     problems = [*_problems(observed, plan, view), *_no_leader_problems(observed, current, now)]
     conditions = _conditions(desired, observed, plan, view, problems)
     conditions += _routable_condition(desired, observed)
+    conditions += standby_conditions(cluster.spec.source, leader)
     if plan.fill is not None:
         conditions.append(Condition("Filled", plan.fill.is_filled, plan.fill.reason, plan.fill.message))
     conditions += _archived_condition(desired, view, now)
@@ -154,14 +157,14 @@ def events(before: Json, after: Json) -> list[Event]:
         if (was.get("status"), was.get("reason")) == (condition["status"], condition["reason"]):
             continue
         expected = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
-        if expected or condition["reason"] == "AwaitingVoters":
-            continue  # normal for a new cluster
+        if expected or condition["reason"] in ("AwaitingVoters", STANDBY):
+            continue  # normal for a new cluster, and for the condition Protected of a standby
         if kind == SURVIVES_HOST_LOSS and condition["status"] == "Unknown":
             continue  # normal while a pod is recreated
         if kind == SURVIVES_HOST_LOSS:
             good = condition["reason"] not in AT_RISK_REASONS
         else:
-            good = kind == "Progressing" or (condition["status"] == "True") == (kind in _POSITIVE)
+            good = kind in ("Progressing", STANDBY) or (condition["status"] == "True") == (kind in _POSITIVE)
         reason = f"{kind}{condition['status']}"
         result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader = after.get("leader")
@@ -248,6 +251,9 @@ def _degraded_condition(problems: Sequence[Problem]) -> Condition:
 
 def _protected_condition(desired: Desired, view: Quorum | None) -> Iterator[Condition]:
     if not desired.cluster.spec.source.has_failover:
+        return
+    if view is not None and view.node.is_standby:
+        yield Condition("Protected", False, STANDBY, "a standby acknowledges no commit, and never fails over")
         return
     state, why = (None if view is None else view.node.protected) or (
         "unknown",

@@ -22,6 +22,8 @@ def unlisted_source(spec: Source, leader: NodeView) -> str | None:
 
 
 def _manages_source(leader: NodeView) -> bool:
+    if leader.is_standby:
+        return False
     if leader.protected is None or leader.protected[0] == "off":
         return False  # failover is only being turned on
     if leader.archive is not None and leader.archive.awaits_source:

@@ -12,7 +12,7 @@ from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import AccountRef, Cluster, Json, SecretRef, TlsMode
+from kingbus_operator.api.types import AccountRef, Cluster, Json, SecretRef, SourceTls, TlsMode
 from kingbus_operator.build.accounts import PUBLIC_KEY
 from kingbus_operator.build.backups import OPTION_FILE
 from kingbus_operator.build.common import (
@@ -60,6 +60,8 @@ from kingbus_operator.shell.source_services import server_pods, source_services
 _OVERDUE_SECONDS = 60.0
 """Seconds past a pod's grace period after which its kubelet is presumed to be down."""
 
+_WantedSecret = tuple[str, SecretRef | None, tuple[str, ...]]  # the start of a problem's code, and the required keys
+
 
 @dataclass(frozen=True, slots=True)
 class Observation:
@@ -102,6 +104,9 @@ async def observe(
     unsupported = unsupported_users(cluster.spec, pods, admin.get(USERS, ""))
     mounted = all(USERS in _projected_paths(body) for body in pod_bodies)
     lost = lost_filters(cluster, passwords)
+    source = cluster.spec.source
+    # After the takeover, the Secrets of the old source may be deleted.
+    has_own_source = any(pod.node is not None and pod.node.takeover and not pod.node.is_standby for pod in pods)
 
     stalled_jobs = await _stalled_backups(api, cluster, objects.get(("CronJob", names.backup)), now)
     own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
@@ -114,13 +119,15 @@ async def observe(
         problems=[
             *lost.values(),
             *_secret_problems(cluster, named_secrets, kinds),
+            *(() if has_own_source else _missing(cluster, _standby_secrets(cluster), named_secrets)),
             *filter_problems(access, passwords, unsupported=unsupported, mounted=mounted),
             *query_problems.values(),
             *unavailable.values(),
             *await refused_pods(api, statefulset, pod_bodies),
         ],
         optional_kinds=kinds - unavailable.keys(),
-        source_certificate=_has_client_certificate(cluster, named_secrets),
+        source_certificate=_has_client_certificate(source.tls, named_secrets),
+        standby_certificate=source.standby is not None and _has_client_certificate(source.standby.tls, named_secrets),
         source_key=_secret_has_keys(named_secrets, cluster.spec.source.credentials_secret_ref, PUBLIC_KEY),
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, pod_bodies),
         unsupported_users=unsupported,
@@ -371,6 +378,7 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
         *(account.password_secret_ref for account in access.query_accounts.values()),
         *_archive_secrets(cluster),
         _fill_login(cluster),
+        *(ref for _, ref, _ in _standby_secrets(cluster)),
     )
     names = sorted({ref.name for ref in refs if ref is not None})
     bodies = await asyncio.gather(*(api.get("Secret", cluster.namespace, name) for name in names))
@@ -404,8 +412,6 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
     source = cluster.spec.source
     access = cluster.spec.access
     account, keys, ca, backup = _archive_secrets(cluster)
-    verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
-    source_ca = (source.tls.secret_ref and source.tls.secret_ref.ca_key) or "ca.crt"
     backup_keys = _account_keys(backup) if isinstance(backup, AccountRef) and backup.names_keys else (OPTION_FILE,)
     dotted = dotted_users(access, _passwords(cluster, named))
     user_keys = tuple(f".{user.name}" if user.name in dotted else user.name for user in access.users)
@@ -413,7 +419,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         user_keys += (source.auto_fill.user,)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, _account_keys(source.credentials_secret_ref)),
-        ("SourceTls", source.tls.secret_ref, (source_ca,) if verifies else ()),
+        ("SourceTls", source.tls.secret_ref, _ca_keys(source.tls)),
         ("SourceAdmin", source.failover.admin_secret_ref, _account_keys(source.failover.admin_secret_ref)),
         ("Users", access.users_secret_ref, user_keys),
         ("AccessTls", access.tls.secret_ref, ("tls.crt", "tls.key")),
@@ -423,11 +429,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         ("BackupCredentials", backup, backup_keys),
         ("FillCredentials", _fill_login(cluster), _account_keys(_fill_login(cluster))),
     )
-    problems = [
-        problem
-        for what, ref, keys in wanted
-        if ref is not None and (problem := _problem(cluster, what, ref.name, keys, named.get(ref.name))) is not None
-    ]
+    problems = _missing(cluster, wanted, named)
     if access.users and _secret_has_keys(named, access.users_secret_ref, USERS):
         summary = f"access.users is ignored, because the users Secret has its own {USERS}"
         problems.append(Problem("UsersListedTwice", summary, advice="remove one of the two"))
@@ -435,6 +437,33 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         summary = "access.tls.issuerRef is set, but cert-manager is not installed"
         problems.append(Problem("CertManagerMissing", summary, advice="install it, or remove issuerRef"))
     return problems
+
+
+def _standby_secrets(cluster: Cluster) -> list[_WantedSecret]:
+    standby = cluster.spec.source.standby
+    if standby is None:
+        return []
+    donor = None if standby.copy_from is None else standby.copy_from.credentials_secret_ref
+    return [
+        ("StandbyCredentials", standby.credentials_secret_ref, _account_keys(standby.credentials_secret_ref)),
+        ("StandbyTls", standby.tls.secret_ref, _ca_keys(standby.tls)),
+        ("CopyFromCredentials", donor, _account_keys(donor)),
+    ]
+
+
+def _missing(
+    cluster: Cluster, wanted: Iterable[_WantedSecret], named: Mapping[str, Mapping[str, str]]
+) -> list[Problem]:
+    return [
+        problem
+        for what, ref, keys in wanted
+        if ref is not None and (problem := _problem(cluster, what, ref.name, keys, named.get(ref.name))) is not None
+    ]
+
+
+def _ca_keys(tls: SourceTls) -> tuple[str, ...]:
+    verifies = tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
+    return ((tls.secret_ref and tls.secret_ref.ca_key) or "ca.crt",) if verifies else ()
 
 
 def _account_keys(account: AccountRef | None) -> tuple[str, ...]:
@@ -446,9 +475,9 @@ def _username(account: AccountRef, named: Mapping[str, Mapping[str, str]]) -> st
     return account.username or named.get(account.name, {}).get(account.keys["username"], "").strip()
 
 
-def _has_client_certificate(cluster: Cluster, named: Mapping[str, Mapping[str, str]]) -> bool | None:
+def _has_client_certificate(tls: SourceTls, named: Mapping[str, Mapping[str, str]]) -> bool | None:
     """Return whether the pods get a client certificate for the source, or None if its Secret does not exist."""
-    ref = cluster.spec.source.tls.secret_ref
+    ref = tls.secret_ref
     return (ref is None or ref.ca_key is None) and _secret_has_keys(named, ref, "tls.crt", "tls.key")
 
 

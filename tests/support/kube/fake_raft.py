@@ -110,6 +110,7 @@ class FakeRafts:
             supports_keep_table_ids=True,
             supports_placement=True,
             supports_purge=True,
+            supports_standby=True,
         )
 
     # Commands. They raise RefusedError.

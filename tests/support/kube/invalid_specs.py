@@ -42,6 +42,9 @@ INVALID_CREATES: list[tuple[str, object, str]] = [
         },
         "queryAs must not use the Secret of the replication account or of the failover admin account",
     ),
+    ("spec.source.standby", SOURCE, "source.standby needs source.failover.mode"),
+    ("spec.source", {**SOURCE, "failover": {"mode": "Manual"}, "standby": SOURCE}, "one of the cluster's own servers"),
+    ("spec.source.standby", {**SOURCE, "endpoints": []}, "source.standby.endpoints is empty"),
     ("spec.source.failover", {"autoFill": FILL}, "give the servers certificates from a CA"),
     (
         "spec",

@@ -241,7 +241,7 @@ class Model:
         source = SourceView("db:3306", "connected", configured=self.endpoints, settings=dict(self.settings))
         view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
         is_current = ordinal not in self.earlier_nodes
-        view = replace(view, supports_placement=is_current, supports_purge=is_current)
+        view = replace(view, supports_placement=is_current, supports_purge=is_current, supports_standby=is_current)
         return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config)
 
     def _reachable(self) -> Mapping[str, Disk]:

@@ -67,7 +67,7 @@ spec:
     - name: what-sees-secrets-is-new
       expression: >-
         oldObject == null || object.spec != oldObject.spec && (
-        ['endpoints', 'credentialsSecretRef', 'publicKeys', 'getPublicKey', 'tls', 'failover'].exists(key, object.spec.source[?key] != oldObject.spec.source[?key])
+        ['endpoints', 'credentialsSecretRef', 'publicKeys', 'getPublicKey', 'tls', 'failover', 'standby'].exists(key, object.spec.source[?key] != oldObject.spec.source[?key])
         || ['usersSecretRef', 'users'].exists(key, object.spec.?access[?key] != oldObject.spec.?access[?key])
         || ['secretRef', 'issuerRef', 'dnsNames'].exists(key, object.spec.?access.?tls[?key] != oldObject.spec.?access.?tls[?key])
         || ['image', 'archive', {{ $pods }}].exists(key, object.spec[?key] != oldObject.spec[?key]))
@@ -88,6 +88,12 @@ spec:
       expression: object.spec.source.?tls.?secretRef.?name.orValue('')
     - name: sourceAdmin
       expression: object.spec.source.?failover.?adminSecretRef.?name.orValue('')
+    - name: standby
+      expression: object.spec.source.?standby.?credentialsSecretRef.?name.orValue('')
+    - name: standbyTls
+      expression: object.spec.source.?standby.?tls.?secretRef.?name.orValue('')
+    - name: donor
+      expression: object.spec.source.?standby.?copyFrom.?credentialsSecretRef.?name.orValue('')
     - name: users
       expression: object.spec.?access.?usersSecretRef.?name.orValue('')
     - name: queryAs
@@ -127,7 +133,7 @@ spec:
         : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools || variables.otherFill) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
-    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "fill" "issued" "nodeKey" "adminToken" }}
+    {{- range list "credentials" "sourceTls" "sourceAdmin" "standby" "standbyTls" "donor" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "fill" "issued" "nodeKey" "adminToken" }}
     - expression: >-
         variables.{{ . }} == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.{{ . }}).check('get').allowed()
