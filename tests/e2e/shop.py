@@ -51,7 +51,8 @@ class Shop:
     def sql(self, pod: str, *statements: str) -> str:
         """Run statements, and return the output of `mysql -N`. Raises KubectlError."""
         password = '${MYSQL_ROOT_PASSWORD:-$(cat "${MYSQL_ROOT_PASSWORD_FILE:-/dev/null}")}'
-        client = f'MYSQL_PWD={password} mysql -h127.0.0.1 -uroot -Ne "$0"'
+        # In a database that has moved, root@127.0.0.1 may be the old source's.
+        client = f'MYSQL_PWD={password} mysql -h127.0.0.1 --bind-address=127.0.0.77 -uroot -Ne "$0"'
         return self.kubectl("exec", pod, "-c", "mysql", "--", "sh", "-c", client, "; ".join(statements)).strip()
 
     def data(self, pod: str) -> list[str]:

@@ -25,6 +25,9 @@ from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
 
 CHART = "helm template orders deploy/helm/kingbus-mysql"
 ARCHIVE = "--set archive.url=s3://binlogs/orders,archive.backups.schedule=@daily,services.source.type=LoadBalancer"
+STANDBY = "--set metrics.enabled=true,standby.takeOver=true,standby.caSecret=ca," + ",".join(
+    f"standby.{part}{key}=old" for part in ("", "copyFrom.") for key in ("host", "username", "existingSecret")
+)
 NEW = "orders deploy/helm/kingbus-mysql"
 OLD = "orders released"
 OWN_SECRETS = "--set " + ",".join(
@@ -74,6 +77,7 @@ def test_objects_are_accepted_and_their_secrets_are_generated_once(namespace, tm
     shell.run(f"kubectl label namespace {namespace.name} pod-security.kubernetes.io/warn=restricted")
     rendered = shell.run(f"{CHART} {ARCHIVE} | tee chart.yaml")
     shell.run("kubectl apply --warnings-as-errors --dry-run=server -f chart.yaml")
+    shell.run(f"{CHART} {STANDBY} | kubectl apply --warnings-as-errors --dry-run=server -f -")
     objects = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(rendered)}
     (container,) = objects["Job", "orders-mysql-secrets"]["spec"]["template"]["spec"]["containers"]
     job = " ".join([sys.executable, *container["command"][1:], *container["args"]])

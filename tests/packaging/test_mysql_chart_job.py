@@ -196,6 +196,29 @@ def test_job_waits_for_a_writable_source(site, closed_by):
         assert job.wait(120) == 0
 
 
+def test_job_of_a_standby_does_not_wait(site):
+    site.sql("SET GLOBAL read_only = ON")
+    site.render(standby={"host": "old", "username": "mover", "existingSecret": "old", "caSecret": "ca"})
+    assert "nothing was created" in site.run_job()
+    assert site.sql("SHOW DATABASES LIKE 'app'") == []
+
+
+def test_accounts_of_the_old_source_keep_their_passwords_and_privileges(site):
+    site.sql(
+        f"CREATE USER root@'_%' IDENTIFIED BY '{ROOT_PASSWORD}'", "GRANT ALL ON *.* TO root@'_%' WITH GRANT OPTION"
+    )
+    try:
+        site.sql("CREATE USER app IDENTIFIED BY 'theirs'")
+        site.render(users=[{"name": "reporter", "grants": [{"database": "app", "privileges": ["SELECT"]}]}])
+        site.run_job()
+        site.files["kingbus-user-reporter"] = {"password": "changed"}
+        site.run_job()
+        assert site.error("USE app", user="app", password="theirs") == 1044
+        site.sql("USE app", user="reporter", password="changed")
+    finally:
+        site.sql("DROP USER root@'_%'")
+
+
 @pytest.mark.parametrize("is_reloaded", [False, True])
 def test_job_repairs_accounts_that_a_dump_has_removed(site, is_reloaded):
     site.render(metrics={"enabled": True})

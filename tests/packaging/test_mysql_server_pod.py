@@ -153,6 +153,27 @@ def test_secrets_are_read_as_the_nodes_read_them_under_any_user(tmp_path) -> Non
         pod.stop()
 
 
+def test_standby_keeps_its_logins_when_the_source_changes_accounts_of_the_same_names(tmp_path) -> None:
+    values = "standby.host=old,standby.username=mover,standby.existingSecret=old,standby.caSecret=ca"
+    pod = ServerPod(tmp_path, f"--set={values},metrics.enabled=true")
+    pod.environment["MYSQL_INITDB_SKIP_TZINFO"] = "yes"
+    try:
+        pod.start()
+        assert_is_set_up(pod)
+        pod.sql(
+            "SET GLOBAL read_only = OFF; CREATE USER root@'%', root@'127.0.0.1', kingbus, kingbus_admin; "
+            "ALTER USER root@localhost IDENTIFIED BY 'theirs'; DROP USER kingbus"
+        )
+        for user in ("kingbus", "kingbus_admin", "mysqld_exporter"):
+            assert pod.sql("SELECT CURRENT_USER()", user, "secret", "127.0.0.1") == [f"{user}@_%"]
+        del pod.environment["ACCOUNT_HOST"]  # the values have been removed
+        assert pod.probe().returncode == 0
+        assert pod.execute(*pod.container["lifecycle"]["preStop"]["exec"]["command"]).returncode == 0
+        assert "fenced" in pod.probe().stdout
+    finally:
+        pod.stop()
+
+
 @pytest.mark.long
 def test_replica_that_does_not_log_its_updates_is_not_ready(pod: ServerPod) -> None:
     pod.files["/etc/mysql/conf.d/other.cnf"] = "[mysqld]\nlog_replica_updates = OFF\n"

@@ -68,6 +68,25 @@ global:
       # Leave the user and the groups to OpenShift. auto: if the cluster is OpenShift. force: always. disabled: never.
       adaptSecurityContext: auto
 
+# Moves a running database in, or follows one in another region. A new release copies that source, and only reads it
+# until it takes over. Its accounts keep their passwords. These values can be removed after the takeover.
+standby:
+  host: ""
+  port: 3306
+  # An account there with the privileges to replicate and to dump, and a Secret with its password in the key password.
+  username: ""
+  existingSecret: ""
+  # A Secret with the source's CA in the key ca.crt.
+  caSecret: ""
+  # VerifyIdentity, or VerifyCA for a certificate with another name. Required, Preferred and Disabled need no CA, and
+  # send the password to any server at that address.
+  tlsMode: VerifyIdentity
+  # Take over as soon as the source is read-only. Setting it back undoes nothing.
+  takeOver: false
+  # The server to copy, if host is another Kingbus cluster. caSecret must have its CA too. For example:
+  #   {host: orders-source.example.com, port: 3306, username: root, existingSecret: other-root}
+  copyFrom: {}
+
 # A database, and an account with all privileges on it. An empty database creates neither.
 application:
   database: app

@@ -6,6 +6,7 @@
 #   EXPORTER   the exporter's user name, or empty
 #   PASSWORDS  a directory with a file for root and for each of those users
 #   INITDB     a directory with a subdirectory of scripts for each ConfigMap or Secret
+#   MAY_BE_STANDBY  set if the values name another source, so that no server may take writes for a long time
 set -eu
 export LC_ALL=C
 
@@ -13,6 +14,8 @@ export LC_ALL=C
 needs_a_person=3
 # The record is in the database, so that it shares the fate of the data in a failover, a reinstallation and a restore.
 record=kingbus_chart.init_scripts
+# In a database that has moved here, this tells the accounts that the Job has created from those of the old source.
+own_attribute='{"createdBy": "kingbus-mysql"}'
 line_ends=$(printf '\n\r')
 byte_order_mark=$(printf '\357\273\277')
 
@@ -57,10 +60,23 @@ wait_for_source() {
         'ERROR 1045'*) fail "$SOURCE_HOST refuses root's password. Put the current one into the Secret $ROOT_SECRET" ;;
         *) fail "cannot log in to $SOURCE_HOST as root: $answer" ;;
         esac
+        if [ -n "${MAY_BE_STANDBY:-}" ]; then
+            echo "$SOURCE_HOST takes no writes, as in a standby, so nothing was created. This Job runs again when the"
+            echo "values of the standby are removed, or those of the databases and accounts are changed"
+            exit 0
+        fi
         [ "$answer" = "$reported" ] || printf '%s\n' "waiting for $SOURCE_HOST: $answer"
         reported=$answer
         sleep 2
     done
+}
+
+# Returns whether user $1 has an account from the old source, at a host that matches the pattern $2.
+is_moved_account() {
+    [ "$has_moved" = 1 ] || return 1
+    count=$(sql "SELECT COUNT(*) FROM mysql.user WHERE user = '$1' AND host LIKE '$2'
+        AND NOT JSON_CONTAINS(IFNULL(User_attributes, '{}'), '$own_attribute', '\$.metadata') <=> 1;") || exit 1
+    [ "$count" != 0 ]
 }
 
 # Creates the account of user $1 at host $2, and gives it the password in its Secret.
@@ -71,7 +87,10 @@ create_account() {
     # but also the nodes' accounts.
     is_stored=$(sql "SELECT COUNT(*) FROM mysql.user WHERE user = '$1' AND host = '$2';")
     [ "$is_stored" != 0 ] || sql "DROP USER IF EXISTS '$1'@'$2';"
-    sql "CREATE USER IF NOT EXISTS '$1'@'$2' IDENTIFIED BY '$secret'; ALTER USER '$1'@'$2' IDENTIFIED BY '$secret';"
+    mark=
+    [ "$has_moved" = 0 ] || mark="ATTRIBUTE '$own_attribute'"
+    sql "CREATE USER IF NOT EXISTS '$1'@'$2' IDENTIFIED BY '$secret' $mark;
+        ALTER USER '$1'@'$2' IDENTIFIED BY '$secret';"
     echo "the account $1 has the password in its Secret"
 }
 
@@ -85,7 +104,7 @@ grant_privileges() {
     is_literal=$(sql 'SELECT @@partial_revokes;')  # otherwise, an underscore in a GRANT stands for any character
     printf '%s\n' "$GRANTS" | while read -r user database privileges; do
         [ "$is_literal" = 1 ] || database=$(printf %s "$database" | sed 's/_/\\_/g')
-        [ -z "$user" ] || sql "GRANT $privileges ON \`$database\`.* TO '$user'@'%';"
+        [ -z "$user" ] || is_moved_account "$user" % || sql "GRANT $privileges ON \`$database\`.* TO '$user'@'%';"
     done
 }
 
@@ -186,8 +205,15 @@ run_new_scripts() {
 }
 
 wait_for_source
+has_moved=$(sql "SELECT COUNT(*) FROM mysql.user WHERE user = 'root' AND host = '_%';")
 create_databases
-for user in $ACCOUNTS; do create_account "$user" %; done
+for user in $ACCOUNTS; do
+    if is_moved_account "$user" %; then
+        echo "the account $user is from the old source, and keeps its password and its privileges"
+    else
+        create_account "$user" %
+    fi
+done
 grant_privileges
-[ -z "$EXPORTER" ] || create_exporter_account
+[ -z "$EXPORTER" ] || is_moved_account "$EXPORTER" 127.0.0.1 || create_exporter_account
 run_new_scripts

@@ -4,7 +4,8 @@ set -eu
 max_lag=10
 
 password=$(sh "$(dirname "$0")/root-password.sh")
-sql() { MYSQL_PWD=$password mysql --user=root --connect-timeout=2 --batch "$@"; }
+options=$(MYSQL_PWD=$password sh "$(dirname "$0")/root-options.sh")
+sql() { MYSQL_PWD=$password mysql --user=root --connect-timeout=2 --batch $options "$@"; }
 not_ready() { echo "$1"; exit 1; }
 
 # MySQL does not notice that its certificate was renewed, and the nodes refuse one that has expired.

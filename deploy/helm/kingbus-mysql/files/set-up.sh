@@ -4,12 +4,24 @@ mysql() { command mysql --socket="$FIRST_START_SOCKET" "$@"; }
 
 . "$FIRST_START_SCRIPTS/prepare.sh"
 
+# A standby takes no writes, so the Job for the application cannot create the exporter's account.
+for_standby=
+if [[ $host != % ]]; then
+    for_standby="RENAME USER root@'%' TO root@'$host';"
+    [[ -z ${EXPORTER_PASSWORD:-} ]] || for_standby+="
+CREATE USER mysqld_exporter@'$host' IDENTIFIED BY '$(sql_text "$EXPORTER_PASSWORD")'
+  WITH MAX_USER_CONNECTIONS 3 PASSWORD EXPIRE NEVER;
+GRANT PROCESS, REPLICATION CLIENT ON *.* TO mysqld_exporter@'$host';
+GRANT SELECT ON performance_schema.* TO mysqld_exporter@'$host';"
+fi
+
 # The entrypoint would put root's password into SQL without quoting it, so it has left root without one.
 identified="IDENTIFIED BY '$(sql_text "$FIRST_START_PASSWORD")'"
 mysql --user=root --default-character-set=utf8mb4 <<END
 SET SESSION sql_mode = '', sql_log_bin = 0;
 SET GLOBAL super_read_only = OFF;
 ALTER USER root@localhost $identified, root@'%' $identified;
+$for_standby
 END
 
 MYSQL_PWD=$FIRST_START_PASSWORD mysqladmin --socket="$FIRST_START_SOCKET" --user=root shutdown

@@ -87,6 +87,9 @@ containers:
       - {name: ACCOUNTS, value: {{ join " " $users | quote }}}
       - {name: GRANTS, value: {{ join "\n" $grants | quote }}}
       - {name: EXPORTER, value: {{ quote $exporter }}}
+      {{- if include "mysql.hasStandby" . }}
+      - {name: MAY_BE_STANDBY, value: "yes"}
+      {{- end }}
       - {name: PASSWORDS, value: /etc/kingbus/passwords}
       - {name: INITDB, value: /etc/kingbus/initdb}
     resources: {requests: {cpu: 10m, memory: 32Mi}}

@@ -28,6 +28,9 @@ source:
     autoFill:
       credentialsSecretRef: {{ toJson $root }}
       toolImage: {{ include "mysql.image" . | quote }}
+  {{- if include "mysql.hasStandby" . }}
+  standby: {{- include "mysql.standby" . | nindent 4 }}
+  {{- end }}
 access:
   usersSecretRef: {name: {{ quote $secrets.replicas }}}
   users: [{name: repl}]

@@ -1,6 +1,7 @@
 {{- /*
 Helm 3's --wait skips a StatefulSet with OnDelete, and does not read the BinlogCluster's conditions as Helm 4 does. It
-does wait for this Deployment, whose pod has started once all servers are updated and ready.
+does wait for this Deployment, whose pod has started once all servers are updated and ready, and after a takeover
+that the values ask for.
 */}}
 {{- if and (include "mysql.operatorUpdates" .) (hasPrefix "v3." .Capabilities.HelmVersion.Version) }}
 {{- $digest := include "mysql.templateDigest" . }}
@@ -51,6 +52,9 @@ spec:
                 - sh
                 - -c
                 - test "$(getent hosts {{ $service }}.{{ .Release.Namespace }}.svc | sort -u | wc -l)" -eq {{ .Values.replicas }}
+                  {{- if (.Values.standby | default dict).takeOver }}
+                  && mysqladmin --host={{ .Release.Name }}-source --port={{ dig "source" "port" 3306 (.Values.services | default dict) | int }} --connect-timeout=2 ping
+                  {{- end }}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 1000000

@@ -67,6 +67,13 @@ spec:
           valueFrom: {secretKeyRef: {name: {{ quote $secrets.source }}, key: password}}
         - name: ADMIN_PASSWORD
           valueFrom: {secretKeyRef: {name: {{ quote $secrets.sourceAdmin }}, key: password}}
+        {{- if include "mysql.hasStandby" . }}
+        - {name: ACCOUNT_HOST, value: _%}
+        {{- if $hasExporter }}
+        - name: EXPORTER_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ include "mysql.exporterSecret" . | quote }}, key: password, optional: true}}
+        {{- end }}
+        {{- end }}
         {{- $variables := list }}
         {{- range .Values.extraEnvVars }}
         {{- if regexMatch "^(MYSQL_(ROOT_.*|RANDOM_ROOT_PASSWORD|ONETIME_PASSWORD|DATABASE|USER|PASSWORD|HOST|CERTIFICATE)(_FILE)?|(SOURCE|ADMIN)_PASSWORD)$" .name }}
