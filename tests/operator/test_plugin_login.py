@@ -11,13 +11,15 @@ from support.kube.control_plane import kubeconfig
 
 from kingbus_node.cli.kubectl.cluster import Cluster
 from kingbus_node.cli.kubectl.secret_login import login_from_secret
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
+from kingbus_node.util.addresses import Address
 
 CHART = {"app.kubernetes.io/name": "kingbus-mysql"}
 SOURCE = {
     "tls": {"mode": "VerifyIdentity", "secretRef": {"name": "tls", "caKey": "ca"}},
+    "standby": {"endpoints": [{"host": "127.0.0.1", "port": 1}]},
     "failover": {"autoFill": {"credentialsSecretRef": {"name": "root", "username": "root", "passwordKey": "word"}}},
 }
 
@@ -44,6 +46,9 @@ def test_plugin_logs_in_as_the_administrator_of_the_resource(namespace: Namespac
         login = Login.read(None)
         assert (login.user, login.password, login.tls.mode) == ("root", b"s3 cret", "verify-ca")
         assert login.tls.ca.read_text() == "authority"
+        with pytest.raises(OperationError) as refused:
+            login.connect(Address("127.0.0.1", 1))
+        assert refused.value.reason is Reason.SETTINGS
 
     own = tmp_path / ".my.cnf"
     own.write_text("[client]\nuser=dba\npassword=own")

@@ -83,8 +83,8 @@ def test_secret_has_the_login_and_its_tls_files_and_nothing_else(tmp_path):
     assert login.tls.ca.read_text() == "the CA"
 
 
-def in_pod(*words):
-    command = [sys.executable, "-m", "kingbus_node.cli.kubectl.in_pod", "--", *words]
+def in_pod(*words, options=()):
+    command = [sys.executable, "-m", "kingbus_node.cli.kubectl.in_pod", *options, "--", *words]
     done = subprocess.run(command, capture_output=True, timeout=60, check=False)
     return done.returncode, done.stderr.splitlines()
 
@@ -100,6 +100,14 @@ def test_log_reports_an_error_with_its_reason(tmp_path):
     files = f"--defaults-file={tmp_path}/my.cnf", f"--password-file={tmp_path}/password"
     code, lines = in_pod("replicas", "add", "127.0.0.1:1", *files)
     assert (code, json.loads(lines[-1].removeprefix(REPORT))["reason"]) == (1, "login")
+
+
+def test_job_keeps_its_login_from_a_standbys_source(tmp_path):
+    (tmp_path / "my.cnf").write_text("[client]\nuser=dba\n")
+    (tmp_path / "password").write_text("secret")
+    files = f"--defaults-file={tmp_path}/my.cnf", f"--password-file={tmp_path}/password"
+    code, lines = in_pod("replicas", "add", "127.0.0.1:1", *files, options=["--withhold-from=127.0.0.1:1"])
+    assert (code, json.loads(lines[-1].removeprefix(REPORT))["reason"]) == (1, "settings")
 
 
 def test_refused_login_is_reported_without_the_pods_option_file(tmp_path, monkeypatch):

@@ -67,6 +67,23 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
     assert kubernetes.changed_source(CLUSTER, files, read_secret) == SOURCE
 
 
+def test_standby_section_survives_the_conversion_and_the_loss_of_its_secrets(tmp_path):
+    account = {"name": "moco", "username": "mover", "passwordKey": "REPL_PASSWORD"}
+    standby = {"endpoints": [{"host": "old", "port": 3307}], "credentialsSecretRef": account, "tls": SOURCE["tls"]}
+    cluster = CLUSTER | {"spec": {"source": SOURCE | {"standby": standby | {"takeOver": True}}}}
+    for name, content in kubernetes.files_of(cluster, read_secret, (10, 11))[0].items():
+        write_private(tmp_path / name, content)
+    files = ClusterFiles(tmp_path)
+    assert kubernetes.changed_source(cluster, files, read_secret) == cluster["spec"]["source"]
+
+    found = files.config.source.standby
+    assert ([*map(str, found.endpoints)], found.tls.mode, found.take_over) == (["old:3307"], "verify-identity", True)
+    assert [*map(files.read, (found.user_file, found.password_file, found.tls.ca))] == [b"mover", b"reading", b"the CA"]
+
+    cluster["spec"]["source"]["standby"]["credentialsSecretRef"] = {"name": "deleted"}
+    assert kubernetes.files_of(cluster, read_secret, (10, 11))[0]["standby.password"] == b""
+
+
 def test_priorities_manual_only_and_the_host_down_wait_reach_the_spec(tmp_path):
     for name, content in kubernetes.files_of(CLUSTER, read_secret, (10, 11))[0].items():
         write_private(tmp_path / name, content)

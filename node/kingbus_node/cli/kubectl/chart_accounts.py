@@ -7,6 +7,7 @@ from typing import Final
 
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 
 _ROOT_HOSTS: Final = ("%", "localhost")  # fills and backups use the first, the probe and the preStop hook the second
@@ -17,7 +18,7 @@ def run_restore_accounts(kubectl: Kubectl, cluster: Cluster, words: list[str], r
     """Run the command, which `run_here` takes from `words`, and return its exit code. Raises KubectlError."""
     typed = parse(words).values
     if cluster.is_database_chart and "defaults_file" not in typed:  # the login is root's, from its Secret
-        words += [f"--login-host={host}" for host in _ROOT_HOSTS]
+        words += [f"--login-host={host}" for host in _root_hosts(cluster)]
     repeats_job = cluster.is_database_chart and not typed.get("dry_run")
     if repeats_job:
         print_error("After the repair, a Job creates the accounts of the chart's values again.")
@@ -25,6 +26,13 @@ def run_restore_accounts(kubectl: Kubectl, cluster: Cluster, words: list[str], r
     if repeats_job and code == 0:
         _repeat_application_job(kubectl, cluster.name)
     return code
+
+
+def _root_hosts(cluster: Cluster) -> tuple[str, ...]:
+    """Return the host parts of the chart's root. In a database that has moved here, the others are the old source's."""
+    conditions = cluster.resource["status"].get("conditions", ())
+    has_moved = any(one["type"] == "Standby" and one["reason"] != "OwnSource" for one in conditions)
+    return (STANDBY_HOST,) if has_moved else _ROOT_HOSTS
 
 
 def _repeat_application_job(kubectl: Kubectl, release: str) -> None:

@@ -30,6 +30,7 @@ commands:
   source show               show the source; also: stop, start
   source primary            show which server takes writes, and which candidates can be promoted
   source promote [HOST]     switch over or fail over to a candidate
+  source take-over          make a standby the source, once the old one is read-only; also: hand-over
   source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
   source install-plugin     install the semi-sync or clone plugin on a MySQL server
   source drain HOST:PORT    switch over and fence a server before it stops; --print kubernetes gives a preStop hook

@@ -22,6 +22,7 @@ import click
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.job import ADAPT, ask
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
+from kingbus_node.cli.kubectl.external_servers import withheld_from
 from kingbus_node.cli.typed import TYPED
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
@@ -57,6 +58,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--check", action="store_true", help="only check that this release has the command's options")
     parser.add_argument("--reach", action="append", default=[], help="do nothing unless this server accepts a login")
     parser.add_argument("--typed", type=json.loads, help="the user's words as JSON, which messages may repeat")
+    parser.add_argument(
+        "--withhold-from", action="append", type=Address.parse, help="a server that must not get the DBA's login"
+    )
     split = arguments.index("--")
     options = parser.parse_args(arguments[:split])
     words = arguments[split + 1 :]
@@ -68,6 +72,8 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_MarkedOutput()), "utf-8", "backslashreplace", line_buffering=True)
     TYPED.set(options.typed or words)
+    if options.withhold_from:
+        words = _withhold_login(words, options.withhold_from)
     ADAPT.set(_adapt)
     _mark_as_job()
     try:
@@ -81,6 +87,15 @@ def main(arguments: Sequence[str]) -> int:
     except click.ClickException as error:
         _report(error=error.message, reason=_find_reason(error))
         return error.exit_code
+
+
+def _withhold_login(words: Sequence[str], servers: Sequence[Address]) -> list[str]:
+    """Make the command's option file the default login, for all but `servers`. Return the words without that file."""
+    from kingbus_node.dbserver.dba.login import DEFAULT_LOGIN, Login
+
+    file = parse(words).values["defaults_file"]
+    DEFAULT_LOGIN.set(lambda: withheld_from(servers, Login.read(file)))
+    return [word for word in words if word != f"--defaults-file={file}"]
 
 
 def _mark_as_job() -> None:

@@ -22,6 +22,7 @@ from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, 
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.commands import Needs
 from kingbus_node.cli.kubectl.credentials import kubernetes_user, name_for_audit
+from kingbus_node.cli.kubectl.external_servers import external_servers
 from kingbus_node.cli.kubectl.job_runner import CannotStartError, Ending, JobRunner, check_permissions
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
 from kingbus_node.cli.kubectl.port_forward import find_target
@@ -134,7 +135,11 @@ class LongJobs:
         # A command that could also run here first tries its logins, because the servers may accept only local ones.
         reached = [] if needs.archive else [*map(str, command.servers()), *self._source()]
         typed = [f"--typed={json.dumps(TYPED.get())}"] if needs.undoes else []  # earlier pods lack the option
-        program = [*_RUNNER, *typed, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
+        external = [*map(str, external_servers(self._cluster.resource["spec"]))]
+        options = [*typed, *(f"--reach={server}" for server in dict.fromkeys(reached) if server not in external)]
+        if needs.as_administrator and "defaults_file" not in command.values:
+            options += [f"--withhold-from={server}" for server in external]
+        program = [*_RUNNER, *options, "--"]
         secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
         job = self._build(runner.name, command, needs, program, words, secret if files else None)
         (container,) = job["spec"]["template"]["spec"]["containers"]

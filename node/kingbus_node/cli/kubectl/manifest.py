@@ -64,6 +64,7 @@ def build_job(
     annotations = _users_own(nodes_annotations)
     if with_accounts:  # their volumes take the users' names from there, if the spec gives them
         annotations |= {key: value for key, value in nodes_annotations.items() if key.endswith("-username")}
+    annotations |= _only(nodes_annotations, "kingbus.io/standby-username")  # likewise, for a standby's source
     annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] = "false"
     return {
         "apiVersion": "batch/v1",

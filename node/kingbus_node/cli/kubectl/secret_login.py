@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
+from kingbus_node.cli.kubectl.external_servers import external_servers, withheld_from
 from kingbus_node.config.schema import SourceTls
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import DEFAULT_FILE, DEFAULT_LOGIN, Login
@@ -59,7 +60,8 @@ def _read_login(secrets: Secrets, reference: Document, spec: Document, ca_file: 
         ca_file.write_bytes(_read(secrets, tls["secretRef"]["name"], tls["secretRef"].get("caKey", "ca.crt")))
         settings = SourceTls(mode="verify-ca", ca=ca_file)  # a port-forward hides the server's name
     print_error(f"Logging in as {user}, from Secret {name}.")
-    return Login(user, password, settings, origin=f"the login is from Secret {name}. {_ADVICE}")
+    login = Login(user, password, settings, origin=f"the login is from Secret {name}. {_ADVICE}")
+    return withheld_from(external_servers(spec), login)
 
 
 def _read(secrets: Secrets, name: str, key: str) -> bytes:

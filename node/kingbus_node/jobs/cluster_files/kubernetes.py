@@ -29,6 +29,7 @@ from kingbus_node.jobs.cluster_files.files import (
     NodeAccount,
 )
 from kingbus_node.jobs.cluster_files.spec_secrets import REVISION, SecretKey, revision_of
+from kingbus_node.jobs.cluster_files.spec_standby import standby_section
 from kingbus_node.jobs.cluster_files.spec_users import entry_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -275,6 +276,9 @@ class _SpecReader:
             self.files[PUBLIC_KEYS] = trusted
             settings["public_key_file"] = PUBLIC_KEYS
         settings["tls"] = self._tls_section()
+        if "standby" in source:
+            settings["standby"], files = standby_section(source["standby"], self._read_secret)
+            self.files |= files
         return settings
 
     def add_users(self) -> None:
