@@ -200,10 +200,16 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
         yield spell(suggest("setup HOST HOST HOST", *to))
     if result.hands_over_to:
         yield spell(suggest("source hand-over"))
-    elif result.is_standby:
-        yield from (spell(suggest("candidates add", address, *to)) for address in result.empty)
+        return
+    if result.is_standby:
+        for address in result.empty:
+            # The other cluster's nodes have no tables, and do not tell their servers. Later fills copy the first.
+            if result.follows_cluster and address == result.empty[0]:
+                add = suggest("candidates add", address, "--from", "HOST:PORT", "--source-defaults-file", "FILE", *to)
+                yield f"{spell(add)}    # a server of the other cluster, and its administrator"
+            else:
+                yield spell(suggest("candidates add", address, *to))
         yield spell(suggest("source take-over --dry-run"))
-    if result.hands_over_to or result.is_standby:
         return
     account = "--user", REPLICAS_USER, "--password-file", files.home / REPLICAS_PASSWORD
     for address in result.empty:

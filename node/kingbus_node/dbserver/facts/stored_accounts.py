@@ -45,6 +45,12 @@ def is_stored(server: Queries, user: str, password: bytes, host: str | None = No
     return False
 
 
+def is_in_effect(server: Queries, user: str, host: str) -> bool:
+    """Return whether an account works now, whatever the grant tables have. Raises ServerError."""
+    grantee = quote(f"'{user}'@'{host}'")
+    return bool(server.value(f"SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE GRANTEE = {grantee} LIMIT 1"))
+
+
 def is_own_account_stored(server: Queries) -> bool:
     """Return whether MySQL's grant tables have the session's account. It needs no privilege. Raises ServerError."""
     own = "information_schema.USER_ATTRIBUTES WHERE CONCAT(User, '@', Host) = CURRENT_USER()"

@@ -26,14 +26,16 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.access import read_access
 from kingbus_node.dbserver.facts.credentials import read_credentials
-from kingbus_node.dbserver.facts.stored_accounts import SOCKET_PLUGINS, is_stored, read_unstored_accounts
+from kingbus_node.dbserver.facts.stored_accounts import SOCKET_PLUGINS, is_in_effect, is_stored, read_unstored_accounts
 from kingbus_node.dbserver.managed.base import node_passwords
 from kingbus_node.dbserver.managed.lost_accounts import read_lost_accounts
 from kingbus_node.dbserver.managed.variable_origins import read_origins
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.node_accounts import set_up_node_accounts
 from kingbus_node.jobs.changes.prepare.accounts import check_may_grant
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.logins import is_standby
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -96,9 +98,13 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
         if not repairs:
             raise OperationError(Message.join("\n", work_left), Reason.LOGIN)
         _confirm(context, repairs)
+        # After a restart, no server may show any more that the accounts were a standby's.
+        as_standby = any(repair.has_standby_accounts for repair in repairs) or (
+            bool(settings.standby.endpoints) and is_standby(context)
+        )
         for repair in repairs:
             with naming(repair.session.address):
-                repair.run()
+                repair.run(as_standby=as_standby)
         if not context.dry_run:
             _open_source(context, [str(repair.session.address) for repair in repairs if repair.has_started_fenced])
         return RestoreAccountsResult([repair.session.address for repair in repairs], work_left)
@@ -163,6 +169,7 @@ class _Repair:
 
     :ivar ending_accounts: the other accounts that stop working when the grant tables take effect
     :ivar has_started_fenced: see `_has_started_fenced`
+    :ivar has_standby_accounts: the nodes log in with accounts that have `STANDBY_HOST`
     """
 
     def __init__(self, session: DbaSession, settings: SourceSettings, dba: Login, dba_hosts: Sequence[str]) -> None:
@@ -177,12 +184,14 @@ class _Repair:
             host for host in hosts if is_refused or not is_stored(session, dba.user, dba.password, host)
         ]
         passwords = node_passwords(settings)
+        self.has_standby_accounts = any(is_in_effect(session, user, STANDBY_HOST) for user in passwords)
         self._needs_flush = bool(self._lost_hosts or read_lost_accounts(session, passwords))
         restored = (*(f"'{user}'@" for user in passwords), *(f"'{dba.user}'@'{host}'" for host in self._lost_hosts))
         unstored = read_unstored_accounts(session) if self._needs_flush else ()
         self.ending_accounts = [account for account in unstored if not account.startswith(restored)]
 
-    def run(self) -> None:
+    def run(self, *, as_standby: bool) -> None:
+        """`as_standby`: the nodes' accounts get `STANDBY_HOST`, and any others of their names are left alone."""
         session = self.session
         if self._needs_flush:  # CREATE USER refuses an account that is still in memory
             session.observer.step(f"Put the grant tables into effect on {session.address}")
@@ -195,7 +204,8 @@ class _Repair:
         for host in self._lost_hosts:
             session.observer.step(f"Set up the account {self._dba.user}@{host} on {session.address}")
             run_while_read_only(session, *allowing_hashes(session.variables(), [*self._dba_statements(host)]))
-        set_up_node_accounts(session, self._settings)  # last, because the nodes then open a fenced source
+        # Last, because the nodes then open a fenced source.
+        set_up_node_accounts(session, self._settings, is_standby=as_standby)
 
     def _dba_statements(self, host: str) -> Iterator[str]:
         """Yield the statements that give the DBA's account its password, and the global privileges of this session."""

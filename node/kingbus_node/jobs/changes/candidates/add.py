@@ -3,6 +3,8 @@
 The nodes learn of an empty server only once it is filled. So status never lists a half-made candidate, and with the
 first one, commits do not wait before they can be protected. Each step looks at the server and not at a record, so the
 same command continues after a kill.
+
+A standby has no commits, and lists the server first: the leader then records the fill's proof, which a takeover needs.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import find_account
 from kingbus_node.jobs.copies.journal import Command, unfinished_command, unfinished_error
-from kingbus_node.jobs.copies.logins import log_in, read_logins
+from kingbus_node.jobs.copies.logins import log_in, read_logins, refuse_external_source
 from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -141,6 +143,7 @@ class _Addition:
 
     def run(self) -> AddCandidateResult:
         """Inspect the server, and take the steps that its contents need."""
+        refuse_external_source(self._context, self._server)
         if self._request.reads_only:
             self._check_reads_only()
         self._check_preferences()
@@ -201,8 +204,9 @@ class _Addition:
             fill = self._check_copy_early()
             if replacement is not None:
                 replacement.confirm(self._context, self._request.fill)
-            prepared = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
-            self._files.reread()
+            prepared = self._prepare(lists_candidates=self._is_standby, replaces_data=self._request.replaces_data)
+            if not self._is_standby:
+                self._files.reread()
             # Failover lacks GTIDs or the semi-sync plugin, or the DBA must first change something on this server.
             if prepared.awaits or _candidate(prepared).has_work:
                 return _stopped(prepared)
@@ -210,8 +214,22 @@ class _Addition:
                 fill = self._choose_copy()
             if replacement is not None:
                 replacement.empty()
+        if self._is_standby and not self._await_listing():
+            return AddCandidateResult([_AGAIN])
         self._fill(fill, keeps_data=False)
         return None
+
+    def _await_listing(self) -> bool:
+        """Give the nodes the files that list the server. Return False if the user must first restart some node."""
+        awaits_user = self._deployment.apply()
+        for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+            if read_cluster(self._client).manages(self._server):
+                return True
+            if awaits_user:
+                return False
+        raise OperationError(
+            f"the leader does not list {self._server} yet", Reason.BUSY, advice=Message("See ", suggest("status"))
+        )
 
     def _preview_with_fill(self, contents: _Contents) -> AddCandidateResult:
         """Show the steps of `_add_with_fill` in a dry run, whose script prepares the server only once."""

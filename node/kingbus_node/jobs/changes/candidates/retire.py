@@ -25,6 +25,7 @@ from kingbus_node.jobs.changes.candidates.preferences import remove_preferences
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.logins import refuse_external_source
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
@@ -46,6 +47,7 @@ class RetireCandidateResult:
 
 def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> RetireCandidateResult:
     """Remove a server from failover. Raises OperationError, ServerError, AdminError, ConfigError and OSError."""
+    refuse_external_source(context, request.server)
     with context.cluster.change(context.client, context.observer) as deployment:
         return _Retirement(context, request.server, deployment).run()
 
@@ -118,13 +120,11 @@ class _Retirement:
     def _standby_successor(self) -> Address | None:
         """Return the server that a standby's ``source.endpoints`` can name instead, or None in any other cluster.
 
-        Refuse a standby's external source, before any login there, and its last candidate.
+        Refuse to retire a standby's last candidate.
         """
         if not self._client.status().is_standby:
             return None
         settings = self._settings
-        if self._server in settings.standby.endpoints:
-            raise OperationError(f"{self._server} is the external source of this standby, and no candidate")
         for server in settings.servers:
             if server not in (self._server, *settings.failover.read_replicas):
                 return server

@@ -17,8 +17,10 @@ from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.dba.session import first_login
 from kingbus_node.dbserver.facts.binlog_retention import read_binlog_retention
+from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
@@ -86,9 +88,8 @@ class ExternalSource:
 
     def refuse_own(self, servers: Sequence[ServerPlan]) -> None:
         """Refuse a source that is one of the cluster's own servers, which Kingbus would change."""
-        plain = [one for one in self._endpoints if one.address not in self._clusters]
         for server in servers:
-            for endpoint in plain:
+            for endpoint in self._plain_servers():
                 with naming(endpoint.address):
                     is_same = has_same_server(server, endpoint.connection)
                 if is_same:
@@ -108,7 +109,7 @@ class ExternalSource:
         }
         files.set(Path(PASSWORD), login.password)
         # Another cluster's nodes do not tell their keys, but may ask for the password as MySQL does.
-        section |= plan_login_tls(files, login.tls, _CA, may_ask_password=bool(self._keys or self._clusters))
+        section |= plan_login_tls(files, login.tls, _CA, may_ask_password=bool(self._keys) or self.is_cluster)
         for key, name in _CLIENT_FILES.items():  # the account may require this certificate
             if (path := getattr(login.tls, key)) is not None:
                 section.setdefault("tls", {})[key] = name
@@ -152,6 +153,25 @@ class ExternalSource:
             for warning in info.warnings:
                 self._observer.note_once(f"Warning: {warning}.")
 
+    def warn_if_undumpable(self) -> None:
+        """Name the privileges that the account lacks for a fill, which may also use another login or a backup."""
+        for endpoint in self._plain_servers():
+            server = endpoint.connection
+            with naming(endpoint.address):
+                grants = read_grants(server)
+            try:
+                check_privileges(grants, server.dialect, Job.DUMP | Job.EXTERNAL, self._login.user, endpoint.address)
+            except OperationError as error:
+                self._observer.note(Message("Warning: to copy the data, ", error))
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether it is another Kingbus cluster, whose nodes have no tables to copy."""
+        return bool(self._clusters)
+
+    def _plain_servers(self) -> list[_Endpoint]:
+        return [endpoint for endpoint in self._endpoints if endpoint.address not in self._clusters]
+
     def check_login(self, settings: SourceSettings) -> None:
         """Log in as the nodes will, with the files that were written."""
         for endpoint in self._endpoints:
@@ -162,9 +182,7 @@ class ExternalSource:
 
     def work_left(self) -> Iterator[Text]:
         """Yield a sentence if the source keeps no binlogs, which only its administrator can change."""
-        for endpoint in self._endpoints:
-            if endpoint.address in self._clusters:
-                continue
+        for endpoint in self._plain_servers():
             with naming(endpoint.address):
                 retention = read_binlog_retention(endpoint.connection)
             if retention.seconds == 0:
@@ -180,6 +198,7 @@ def _refuse_mismatch(endpoint: _Endpoint, server: ServerPlan) -> None:
     theirs = source.dialect
     ours = server.dialect
     names = read_variable(source, "lower_case_table_names")
+    own_names = server.variables["lower_case_table_names"]
     if theirs.flavor is not ours.flavor:
         problem = f"is {theirs.flavor}, and {server.address} is {ours.flavor}"
         advice = f"Use {theirs.flavor} servers"
@@ -189,7 +208,7 @@ def _refuse_mismatch(endpoint: _Endpoint, server: ServerPlan) -> None:
     elif theirs.has_gtid_mode and (mode := read_variable(source, "gtid_mode")) != "ON":
         problem = f"has gtid_mode = {mode}, and a standby needs GTIDs"
         advice = "Turn them on there and at its replicas: see docs/tasks/turn-gtids-on.md"
-    elif names not in (None, own_names := server.variables["lower_case_table_names"]):
+    elif names is not None and (names == "0") != (own_names == "0"):
         problem = f"has lower_case_table_names = {names}, and {server.address} has {own_names}"
         advice = f"Initialize {server.address} again with lower_case_table_names = {names}"
     else:

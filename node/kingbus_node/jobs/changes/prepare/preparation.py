@@ -86,6 +86,7 @@ class PrepareResult:
     elsewhere: Sequence[Text] = ()  # the work that is left on members and replicas, in sentences
     is_running: bool = False  # whether the cluster of these files runs
     is_standby: bool = False  # all `servers` are candidates
+    follows_cluster: bool = False  # its source is another Kingbus cluster
     hands_over_to: Sequence[Address] = ()  # the run has only written these to ``source.standby``
 
     def work_left(self, *, on_source: bool = True) -> Iterator[Text]:
@@ -289,7 +290,8 @@ class _Preparation:
         result = self._without_failover(reader) if admin is None else self._with_failover(reader, admin)
         if note := undo_format_note(source):
             self._observer.note_once(note)
-        return replace(result, is_running=self._is_running, is_standby=self._is_standby)
+        follows = external is not None and external.is_cluster
+        return replace(result, is_running=self._is_running, is_standby=self._is_standby, follows_cluster=follows)
 
     def _without_failover(self, reader: NodeAccount) -> PrepareResult:
         """Prepare a source that Kingbus only reads from. Its account reaches the other members through the binlog."""
@@ -340,6 +342,8 @@ class _Preparation:
         if (external := self._external) is not None:
             source.session.after_changes(lambda: external.check_login(files.config.source))
             elsewhere += external.work_left()
+            if empty:
+                external.warn_if_undumpable()
         elif not self._is_standby:
             self._check_retention()
         self._advise_on_failover(reader, admin)
