@@ -26,6 +26,8 @@ PRUNE_FAILED: Final = 90
 """The exit code of a step after the stored backup. It fails the job at once: a retry would back up again."""
 _RETRIES: Final = 'export KINGBUS_BACKUP_RETRIES="${KINGBUS_BACKUP_RETRIES:-2}"\n'
 """The Job's own retries come too soon after a conflict with DDL. An image of an earlier release would refuse a flag."""
+_WITH_NODES_FILE: Final = "python -m kingbus_node.cli.kubectl.in_pod --"
+"""Runs a command as the plugin's Jobs do, which find the login for a standby's source in the nodes' file."""
 _PRINT_LOGIN: Final = rf"""option() {{
   sed -n '1{{s/\r$//; s/[\\"]/\\&/g; s/.*/'$1'="&"/p;}}' {CONFIG_DIR}/backup/$2; echo
 }}
@@ -96,11 +98,8 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     # Another Kingbus cluster has no tables with which to compare.
     if backups.verify_candidates and (standby is None or standby.copy_from is None):
         nodes = " ".join(admin_options(inputs, inputs.cluster.spec.replicas))
-        verify = f"{kingbus} candidates verify {login} {nodes}"
-        if standby is not None:
-            # The login for its source is in the nodes' file. The volume's own subdirectories would be taken for hosts.
-            copy = f'export KINGBUS_CLUSTER_DIR="$(mktemp -d)"; cp {CONFIG_DIR}/config/{FILE} "$KINGBUS_CLUSTER_DIR"'
-            verify = f"( {copy}; {verify} )"
+        program = kingbus if standby is None else kingbus.removesuffix("kingbus") + _WITH_NODES_FILE
+        verify = f"{program} candidates verify {login} {nodes}"
         # A comparison must neither delay nor prevent the next attempt at a backup that has failed.
         steps.append(f"{prune} || status={PRUNE_FAILED}")
         steps.append(f"case $status in 0|{PRUNE_FAILED}) {verify} || status={PRUNE_FAILED};; esac")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import asdict, replace
 
 import pytest
@@ -175,3 +176,11 @@ def test_requested_takeover_is_in_progress_until_it_is_done():
 
 def test_node_of_an_earlier_release_is_told_from_one_that_is_no_standby():
     assert [node_view(status, {}).supports_standby for status in ({}, {"is_standby": False})] == [False, True]
+
+
+@pytest.mark.parametrize(("fields", "programs"), [({}, ["kingbus_node.cli.kubectl.in_pod"]), ({"copyFrom": DONOR}, [])])
+def test_backup_compares_the_servers_only_with_a_source_that_has_tables(fields, programs):
+    archive = ARCHIVE | {"backups": BACKUPS | {"verifyCandidates": True}}
+    job = built(replace(inputs(source=standby(**fields), archive=archive), is_standby=True), "CronJob", "orders-backup")
+    script = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["command"][2]
+    assert re.findall(r"(\S+)(?: --)? candidates verify", script) == programs
