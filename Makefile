@@ -267,6 +267,10 @@ bench-failover: venv servers ## how long a replica waits when the leader changes
 bench-promotion: venv servers ## how long writes stop in a switchover, and in a failover compared with Group Replication (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.promotion $(ARGS)
 
+.PHONY: bench-takeover
+bench-takeover: venv servers ## how long writes stop when a standby takes over, compared with a switchover (ARGS="--help")
+	PYTHONPATH=tests $(PY) -m bench.takeover $(ARGS)
+
 .PHONY: bench-appliers
 bench-appliers: venv servers ## a replica's rate with more parallel workers, compared with the server's default (root only)
 	PYTHONPATH=tests $(PY) -m bench.appliers $(ARGS)

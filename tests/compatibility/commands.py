@@ -168,6 +168,15 @@ def record_comparison_needs_a_leader_that_has_it(
     assert status == (501 if leader.version is Version.OLD and mixed.release in BEFORE_DOUBTS else 404)
 
 
+@_forwards("order/take_over", "order/hand_over")
+def change_of_role_needs_a_leader_that_has_it(
+    _mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
+) -> None:
+    for command in ("take-over", "hand-over"):
+        status, _ = follower.request("POST", f"/v1/source/{command}", {})
+        assert status == (501 if leader.version is Version.OLD else 404)
+
+
 @_forwards("order/set_places")
 def set_places_needs_a_leader_that_has_it(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     status, _ = follower.request("PUT", "/v1/placement", {"places": {}})

@@ -86,6 +86,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield from _node_metrics(status, version)
     yield from _raft_metrics(status, counters)
     yield from _protection_metrics(status.protected)
+    yield from _standby_metrics(status)
     yield from _placement_metrics(status.placement)
     yield from _server_health_metrics(status.servers)
     yield from _server_metrics(status.servers)
@@ -131,6 +132,14 @@ def _protection_metrics(protected: Protection | None) -> Iterator[Metric]:
     yield _gauge("source_protected", text, is_protected)
     text = "Estimated pause in writes if the source crashed now. Leader only, with a candidate that can be promoted."
     yield _gauge("source_failover_estimated_seconds", text, None if protected is None else protected.failover_seconds)
+
+
+def _standby_metrics(status: Status) -> Iterator[Metric]:
+    standby = status.standby
+    text = "1 while a standby could take over as soon as its source's writes have ended, else 0. Leader only."
+    yield _gauge("standby_ready", text, None if standby is None else standby.ready)
+    text = "Seconds by which a standby's next source is at least behind its source. Leader only, and if known."
+    yield _gauge("standby_lag_seconds", text, None if standby is None else standby.lag_seconds)
 
 
 def _placement_metrics(placement: Placement | None) -> Iterator[Metric]:
