@@ -24,7 +24,7 @@ from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings
 from kingbus_node.jobs.copies.dump_contents import DumpContents
-from kingbus_node.jobs.copies.external_accounts import FORGET_UNCOPIED, replace_accounts
+from kingbus_node.jobs.copies.external_accounts import FORGET_UNCOPIED, has_external_accounts, replace_accounts
 from kingbus_node.jobs.copies.histograms import Histograms
 from kingbus_node.jobs.copies.inventory import LoadRecorder
 from kingbus_node.jobs.copies.journal import CommandRecord
@@ -359,8 +359,8 @@ def _load(
         recorder = LoadRecorder(session)
         report.differences = load_dump(session, client, dump.chunks(), dump.taken, tick, connections, watch)
         if own is not None and dump.external_accounts is not None:
-            separate = replace_accounts(session, dump.external_accounts(), own.accounts)
-            report.kept_accounts = [str(ObjectName.of_account(*account)) for account in sorted(separate)]
+            kept_accounts = replace_accounts(session, dump.external_accounts(), own.accounts)
+            report.kept_accounts = [str(ObjectName.of_account(*account)) for account in sorted(kept_accounts)]
         elif own is not None:
             report.kept_extensions = register_again(session, own.extensions)
             # On a provider's server, the accounts that may change settings and replication are all its own.
@@ -377,7 +377,7 @@ def _load(
     begun = FillReport(origin=dump.name)
     while_emptying = begun if kept else FillReport()
     session.run(while_emptying.statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
-    if dump.external_accounts is not None:
+    if has_external_accounts(session):
         session.run(FORGET_UNCOPIED)
     reset_gtids(session)
     drop_all_but(session, kept)

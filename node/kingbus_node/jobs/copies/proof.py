@@ -22,9 +22,11 @@ from kingbus_node.dbserver.fingerprints.model import (
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies.clauses import as_clause
+from kingbus_node.jobs.copies.external_accounts import has_external_accounts
 from kingbus_node.jobs.copies.loading.refusals import NOT_CREATED
 from kingbus_node.jobs.copies.logins import ServerLogins
 from kingbus_node.jobs.copies.marking import set_mark
+from kingbus_node.jobs.copies.own_accounts import kept_accounts
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.servers import Endpoint
@@ -51,7 +53,7 @@ def compare_load(
     """
     hidden = {kind: privilege for kind, privilege in _PRIVILEGE_TO_SEE.items() if not session.grants.has(privilege)}
     try:
-        result = _compare(session, expected, scope, hidden.keys(), report.kept_accounts)
+        result = _compare(session, expected, scope, hidden.keys(), _separate_accounts(session, report))
     except (QueryError, Refused) as error:
         # The server has refused a query or a login of the comparison. That says nothing about the data.
         if not accept_differences:
@@ -74,6 +76,12 @@ def compare_load(
     if report.differences:
         report.differences = _without_equal_routines(report.differences, expected, scope, result)
     conclude(session, report, result.differences, accept_differences=accept_differences)
+
+
+def _separate_accounts(session: DbaSession, report: FillReport) -> list[str]:
+    """Return the accounts that are not meant to be those of the dump."""
+    recorded = kept_accounts(session) if has_external_accounts(session) else ()
+    return [*report.kept_accounts, *(str(ObjectName.of_account(*account)) for account in recorded)]
 
 
 def _without_equal_routines(

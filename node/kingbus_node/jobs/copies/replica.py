@@ -84,7 +84,7 @@ from kingbus_node.jobs.copies.replica_plan import (
 from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
-from kingbus_node.jobs.copies.standby import accept_same_functions, record_fill
+from kingbus_node.jobs.copies.standby import accept_same_functions, record_fill, warn_about_plugin
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Message
@@ -238,6 +238,7 @@ class NewReplica:
         change(session, gtid_settings, persist=True)
         if self._cluster.is_standby:
             accept_same_functions(session, self._cluster)
+            warn_about_plugin(session, self._cluster)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
         else:  # a rebuild's `before_changes` may have changed the server_id since the plan was made

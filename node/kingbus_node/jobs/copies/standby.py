@@ -15,6 +15,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
+from kingbus_node.jobs.copies.plugins import loaded_plugins
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -77,6 +78,17 @@ def accept_same_functions(session: DbaSession, cluster: ClusterView) -> None:
     if not session.can_persist and (missing := missing_options(session.variables(), wanted)):
         session.observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
     change(session, wanted, persist=True)
+
+
+def warn_about_plugin(session: DbaSession, cluster: ClusterView) -> None:
+    """Warn if the server lacks the authentication plugin that the source gives new accounts, as 8.4 may that of 8.0."""
+    source = stored_variables(cluster.state.metadata)
+    plugin = None if source is None else source.global_values.get("default_authentication_plugin")
+    if plugin and plugin not in loaded_plugins(session):
+        session.observer.note(
+            f"Warning: the source gives new accounts {plugin}, which {session.address} has not loaded. Such accounts "
+            f"cannot log in there, and creating one stops its applier. Start it with {plugin} = ON in my.cnf."
+        )
 
 
 def find_own_donors(cluster: ClusterView, server: Address) -> list[Address]:

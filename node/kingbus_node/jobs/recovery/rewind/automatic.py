@@ -28,6 +28,7 @@ from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.markers import Mark
+from kingbus_node.failover.protection import OTHER_CLUSTERS_SOURCE, against_options
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.jobs.copies.cluster import ClusterView
@@ -163,10 +164,13 @@ class RewindChild:
             except CannotUndoError as error:
                 # A server that shuts down can cause any refusal. Then this query fails, and the leader tries again.
                 session.value("SELECT 1")
+                if isinstance(error, UnprovableError) and server.cluster.is_standby:
+                    return _needs_login(server, error)
                 if is_passing(error):  # `_work` then handles it as a failure of this attempt
                     raise
                 return _refused(server, error)
-            if comparison.problem:  # the server has rejoined, but has the mark that it is not compared
+            # The server has rejoined, but has the mark that it is not compared. In a standby, only a user can do that.
+            if comparison.problem and not server.cluster.is_standby:
                 raise OperationError(f"it has not been compared with the source: {comparison.problem}")
         return None
 
@@ -204,6 +208,14 @@ def _refused(server: ReturningServer, refusal: CannotUndoError) -> RejoinDecisio
     return RejoinDecision(RejoinState.REFUSED, str(refusal), str(advice))
 
 
+def _needs_login(server: ReturningServer, refusal: UnprovableError) -> RejoinDecision:
+    """Return the decision in a standby about a rewind that only a comparison could prove."""
+    options = against_options(server.cluster.state)
+    command = suggest("source rejoin", server.address, "--rewind", *options)
+    advice = Message("Run ", command, f". {OTHER_CLUSTERS_SOURCE.removesuffix('.')}" if options else "")
+    return RejoinDecision(RejoinState.REFUSED, str(refusal), str(advice))
+
+
 def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
     """Return why the leader must not rewind the server, as the decision to record; None if it may."""
     session = server.session
@@ -221,7 +233,8 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
             server, CannotUndoError("a comparison has found that it differs from the source", Obstacle.DIFFERS)
         )
     # No rewind has begun on it, and its identity is not that of any former source.
-    if command is None and not server.check.was_source:
+    is_due = server.check.was_source or str(server.address) in server.cluster.state.metadata.unrewound.servers
+    if command is None and not is_due:
         return RejoinDecision(RejoinState.LEFT, "another server has its address now")
     return None
 

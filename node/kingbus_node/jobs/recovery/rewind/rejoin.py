@@ -11,11 +11,13 @@ from typing import Final
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.failover import RejoinCheck
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
+from kingbus_node.failover.protection import mark_remedy
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, describe_lag
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
@@ -43,6 +45,7 @@ class RejoinRequest:
     account: ReplicationAccount | None = None  # with which it replicates; by default, the leader chooses one
     save_dir: Path = Path()  # for the file with its errant transactions
     rebuild: bool = False
+    against: Address | None = None  # in a standby of another cluster, that cluster's source
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,7 @@ class RejoinOutcome:
     marks: tuple[Mark, ...] = ()  # that still keep the server from being a candidate
     refusal: Problem | None = None  # why it cannot be rewound, and what to do instead. The code is an `Obstacle`
     lag: float = 0.0  # 0 if it has caught up, or else the seconds by which it stays behind the source
+    remedy: Text = ""  # for the gravest of the `marks`, if that is not its usual one
 
     def describe(self, server: Address) -> Message:
         """Return what was done, for an outcome without a `refusal`."""
@@ -70,7 +74,8 @@ class RejoinOutcome:
             sentences.append(result.where_saved)
         if self.marks:  # a mark says that the server differs from the source, or has not been compared with it
             gravest = self.marks[0]
-            sentences.append(Message(f"It is no candidate: it {gravest.reason}. ", gravest.remedy(server), "."))
+            remedy = self.remedy or gravest.remedy(server)
+            sentences.append(Message(f"It is no candidate: it {gravest.reason}. ", remedy, "."))
         return Message.join(" ", sentences)
 
 
@@ -103,8 +108,20 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
         run = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
         if request.rebuild:
             return _rebuild(context, run, server, fill)
-        source = partial(ServerLogins(context, cluster, context.login, fill).endpoint, cluster.source)
-        return _rewind(run, server, SourceComparison(server, source, accept_differences=fill.accept_differences))
+        return _rewind(run, server, _comparison(context, server, request))
+
+
+def _comparison(context: JobContext, server: ReturningServer, request: RejoinRequest) -> SourceComparison:
+    cluster = server.cluster
+    against = request.against
+    if against is not None and not (cluster.follows_cluster and cluster.is_external(against)):
+        raise OperationError(
+            "--against is only for a standby of another Kingbus cluster",
+            Reason.SETTINGS,
+            advice="Name that cluster's source, or leave the option out",
+        )
+    source = partial(ServerLogins(context, cluster, context.login, request.fill).endpoint, against or cluster.source)
+    return SourceComparison(server, source, accept_differences=request.fill.accept_differences, against=against)
 
 
 def _rebuild(context: JobContext, run: RejoinRun, server: ReturningServer, fill: FillOptions) -> RejoinOutcome:
@@ -126,7 +143,9 @@ def _rewind(run: RejoinRun, server: ReturningServer, comparison: SourceCompariso
             advice = Message(run.result.where_saved, " ", advice)
         refusal = Problem(error.obstacle, f"cannot rewind {server.address}", cause=error.problem, advice=advice)
         return RejoinOutcome(replace(run.result, action=Action.REFUSED), comparison.report, refusal=refusal)
-    return RejoinOutcome(run.result, comparison.report, read_marks(server.session), lag=run.lag)
+    marks = read_marks(server.session)
+    remedy = mark_remedy(server.address, marks[0], server.cluster.state) if marks else ""
+    return RejoinOutcome(run.result, comparison.report, marks, lag=run.lag, remedy=remedy)
 
 
 class _LeaderClient:

@@ -36,6 +36,7 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
 from kingbus_node.jobs.recovery.rewind.memory_tables import open_memory_tables
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 
 _SHOWN: Final = 5
@@ -49,25 +50,34 @@ _OTHER_LOGIN: Final = "If the source needs another login, give --source-defaults
 
 class SourceComparison:
     """The comparison in one run. `source` returns the source with its login, or raises OperationError if there is none.
-    `report` has the outcome. Methods raise ServerError and OperationError.
+    `against` is the address of that server if it stands in for another cluster's nodes. `report` has the outcome.
+    Methods raise ServerError and OperationError.
     """
 
-    def __init__(self, server: ReturningServer, source: Callable[[], Endpoint], *, accept_differences: bool) -> None:
+    def __init__(
+        self,
+        server: ReturningServer,
+        source: Callable[[], Endpoint],
+        *,
+        accept_differences: bool,
+        against: Address | None = None,
+    ) -> None:
         self._session = server.session
         self._address = server.address
         self._accepts = accept_differences
         self._source = source
-        self._source_address = server.cluster.source
-        self._source_name = server.cluster.source_identity.name
+        self._source_address = against or server.cluster.source
+        self._source_name = None if against else server.cluster.source_identity.name
+        self._lacks_server = server.cluster.follows_cluster and against is None
         self.report = FillReport(origin=str(self._source_address))
         self.problem = ""  # why the server was left with the mark that it is not compared
 
     def check_possible(self, affected: AffectedTables) -> None:
         """Raise CannotUndoError if an undo would depend on a comparison that cannot be made."""
         # A doubt says why the undo alone may leave wrong rows, as after a cascade that is not in the binlog.
-        if affected.doubt is not None and (problem := self._why_unavailable()):
+        if affected.doubt is not None and (problem := self._describe_unavailable()):
             raise UnprovableError(
-                f"{affected.doubt.text}, so it must be compared with the source, but {problem}. {_OTHER_LOGIN}",
+                f"{affected.doubt.text}, so it must be compared with the source, but {problem}",
                 affected.doubt.obstacle,
             )
 
@@ -127,20 +137,26 @@ class SourceComparison:
         names = marked_tables(self._session, Mark.NOT_COMPARED)
         return AffectedTables(frozenset(TableName(*name) for name in names) or None)
 
+    def _describe_unavailable(self) -> str:
+        """Return why this machine cannot read the source, with advice, or '' if it can."""
+        if self._lacks_server:
+            return f"{self._source_address} is another Kingbus cluster, whose source --against must name"
+        return (problem := self._why_unavailable()) and f"{problem}. {_OTHER_LOGIN}"
+
     def _why_unavailable(self) -> str:
         """Return why this machine cannot read the source, or '' if it can."""
         address = self._source_address
         try:
             with contextlib.closing(self._source().log_in(Job.VERIFY)) as source:
-                is_source = read_identity(source).name == self._source_name
+                is_source = self._source_name in (None, read_identity(source).name)
         except (ServerError, OperationError) as error:
             return f"the login to {address} has failed: {str(error).rstrip('.;')}"
         return "" if is_source else f"on this machine, {address} leads to another server than the source"
 
     def _compare(self, affected: AffectedTables) -> None:
         """Run the comparison, and set or remove the server's marks as the table at the top of this file says."""
-        if problem := self._why_unavailable():
-            self._leave_uncompared(affected, f"{problem}. {_OTHER_LOGIN}")
+        if problem := self._describe_unavailable():
+            self._leave_uncompared(affected, problem)
             return
         verdict = self._verdict(affected.names)
         # Fewer tables were compared than named, so the source's later transactions have dropped or renamed one.

@@ -31,6 +31,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.settings import change
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.failover.protection import rebuild_command
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import ClusterView
@@ -51,6 +52,7 @@ from kingbus_node.jobs.recovery.rewind.progress import (
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.undo import Undo
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 
 if TYPE_CHECKING:  # the leader's own rewind never fills a server, and need not load the code for it
@@ -59,11 +61,12 @@ if TYPE_CHECKING:  # the leader's own rewind never fills a server, and need not 
 _MAX_LISTED: Final = 20
 
 
-def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> Message:
+def rebuild_advice(refusal: CannotUndoError, server: Address, cluster: ClusterView) -> Message:
     """Return the advice that follows the refusal of a rewind."""
     # The text of such a refusal already ends with advice, to which a rebuild is the alternative.
     verb = "Or run" if refusal.has_remedy else "Run"
-    return Message(f"{verb} ", cluster.rebuild_command(server), ", which replaces its data")
+    command = rebuild_command(server, cluster.state) if cluster.follows_cluster else cluster.rebuild_command(server)
+    return Message(f"{verb} ", command, ", which replaces its data")
 
 
 def _is_among(gtid: str, gtids: ExecutedSet) -> bool:
