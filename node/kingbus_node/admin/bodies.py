@@ -194,6 +194,9 @@ class HandOverRequest(_Body):
     """A request to fence the source, and to make the cluster a standby of `source.standby`."""
 
     dry_run: bool = Field(default=False, description="Only check the other cluster.")
+    accept_loss: bool = Field(
+        default=False, description="Reset the log if the other cluster has taken over without some of its transactions."
+    )
 
 
 class DrainRequest(_Body):

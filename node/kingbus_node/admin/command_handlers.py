@@ -166,7 +166,7 @@ class CommandHandlers:
 
     async def hand_over(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.HandOverRequest)
-        hand_over = partial(self._commands.hand_over, body.dry_run)
+        hand_over = partial(self._commands.hand_over, body.dry_run, body.accept_loss)
         return typed_response(request, HandOverResult, await self._run(request, hand_over))
 
     async def drain(self, request: web.Request) -> web.Response:

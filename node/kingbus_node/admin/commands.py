@@ -284,9 +284,8 @@ class AdminCommands:
         )
 
     @_on_leader("hand_over")
-    def hand_over(self, dry_run: bool) -> HandOverResult:
-        self._cluster.leader_term()
-        return self._failover.roles.hand_over(dry_run=dry_run)
+    def hand_over(self, dry_run: bool, accept_loss: bool) -> HandOverResult:
+        return self._failover.roles.hand_over(self._cluster.leader_term(), dry_run=dry_run, accept_loss=accept_loss)
 
     @_on_leader("drain")
     def drain(self, server: str, undo: bool) -> DrainResult:

@@ -258,6 +258,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "uncopied_accounts": "The source's accounts that cannot log in to the cluster's servers, each with the reason.",
         "take_over_requested": "`source.standby.take_over` is set on the leader.",
         "waiting_for": "Why the source's writes are not known to have ended; empty if they have.",
+        "errant_gtids": "After a hand-over, the log's transactions that the other cluster has taken over without.",
     },
     "Takeover": {
         "time": "When it happened, as Unix time.",
@@ -285,6 +286,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "log_end": "The log's GTIDs.",
         "warnings": "What remains to be done.",
         "already_done": "This request changed nothing, because the cluster is a standby.",
+        "errant_gtids": "The log's transactions that the other cluster has taken over without.",
+        "obstacles": "Why this cluster cannot follow the other one yet. Its source is fenced nevertheless.",
+        "next_steps": "What to do about the servers and the readers, once `accept_loss` has reset the log.",
     },
     "DrainResult": {
         "server": "The server's HOST:PORT.",

@@ -26,6 +26,7 @@ from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST, RESTORE_ACCOUNTS
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.choice import ONLY_MANUAL
+from kingbus_node.failover.lost_region import discard_advice
 from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.outlook import (
     BEHIND,
@@ -36,6 +37,7 @@ from kingbus_node.failover.outlook import (
 )
 from kingbus_node.failover.protection import Reason, describe_refill
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
+from kingbus_node.failover.standby import HAND_OVER_THERE
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.raft.pace import Slowness
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
@@ -43,7 +45,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.util import older_nodes
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.stored_messages import read_message
-from kingbus_node.util.suggestions import mention, suggest
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import encode
 
 WITH_FINDINGS: Final = "findings"
@@ -182,7 +184,7 @@ def _late_commit_problems(status: Status) -> Iterator[StatusProblem]:
         "docs/tasks/move-a-database.md#commits-at-the-old-source"
     )
     if takeover.from_cluster:
-        advice = Message("Stop its clients, and run ", mention("source hand-over"), " in that cluster")
+        advice = f"Stop its clients, and run {HAND_OVER_THERE} in that cluster"
     summary = f"the old source {takeover.former} has commits that this cluster lacks"
     yield StatusProblem(ProblemCode.OLD_SOURCE_HAS_COMMITS, summary, takeover.late_gtids, advice)
 
@@ -364,7 +366,10 @@ def _disconnected_source_problems(status: Status, name: str) -> Iterator[StatusP
     source = status.source
     error = source.error or ""
     advice = _source_advice(status)
-    if source.state == "refused":
+    if status.standby is not None and status.standby.errant_gtids:
+        summary = f"the cluster at {status.standby.source} has taken over without some of this cluster's transactions"
+        yield StatusProblem(ProblemCode.SOURCE_REFUSED, summary, status.standby.errant_gtids, discard_advice())
+    elif source.state == "refused":
         yield StatusProblem(ProblemCode.SOURCE_REFUSED, f"cannot replicate from {name}", error, advice)
     else:
         yield StatusProblem(ProblemCode.SOURCE_UNREACHABLE, f"{name} is unreachable", error, advice)

@@ -156,8 +156,9 @@ class AdminClient(AdminConnection):
         body = {"to": to, "application_stopped": application_stopped, "accept_loss": accept_loss, "dry_run": dry_run}
         return self._typed(TakeoverResult, self._command("POST", "/v1/source/take-over", body))
 
-    def hand_over(self, *, dry_run: bool = False) -> HandOverResult:
-        return self._typed(HandOverResult, self._command("POST", "/v1/source/hand-over", {"dry_run": dry_run}))
+    def hand_over(self, *, dry_run: bool = False, accept_loss: bool = False) -> HandOverResult:
+        body = {"dry_run": dry_run, "accept_loss": accept_loss}
+        return self._typed(HandOverResult, self._command("POST", "/v1/source/hand-over", body))
 
     def drain(self, server: str, seconds: float, *, undo: bool = False) -> DrainResult:
         """`seconds` is the timeout."""

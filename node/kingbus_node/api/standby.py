@@ -25,6 +25,7 @@ class Standby:
     uncopied_accounts: Sequence[str] = ()
     take_over_requested: bool = False
     waiting_for: Text = ""
+    errant_gtids: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,3 +65,6 @@ class HandOverResult:
     log_end: str
     warnings: Sequence[Text] = ()
     already_done: bool = False
+    errant_gtids: str = ""
+    obstacles: Sequence[Text] = ()
+    next_steps: Sequence[Text] = ()

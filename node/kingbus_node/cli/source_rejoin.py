@@ -37,6 +37,12 @@ EXIT_CANNOT_REWIND: Final = 3
     help="First delete all data on the server, and load a new copy from a backup or from the --from server, as "
     "`kingbus replicas add` does.",
 )
+@click.option(
+    "--against",
+    type=ServerAddress(),
+    help="With --rewind in a standby of another Kingbus cluster, that cluster's source, with which the server is "
+    "compared. Give its login with --source-defaults-file.",
+)
 @click.option("--yes", is_flag=True, help="With --rebuild, delete the server's data without asking for confirmation.")
 @discard_unlogged_option
 @click.option(
@@ -67,6 +73,7 @@ def rejoin_source(
     server: str,
     rewind: bool,
     rebuild: bool,
+    against: Address | None,
     save_dir: Path | None,
     user: str | None,
     password_file: Path | None,
@@ -80,6 +87,8 @@ def rejoin_source(
     """
     if rewind and rebuild:
         raise click.UsageError("give --rewind or --rebuild, not both")
+    if against is not None and not rewind:
+        raise click.UsageError("--against needs --rewind")
     if not rebuild:
         _refuse_options_of_rebuild(fill)
     if (user is None) != (password_file is None):
@@ -87,7 +96,7 @@ def rejoin_source(
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     if rewind or rebuild:
-        _rewind_or_rebuild(job, form, server, save_dir or Path(), user, password_file, fill, rebuild=rebuild)
+        _rewind_or_rebuild(job, form, server, save_dir or Path(), user, password_file, fill, against, rebuild=rebuild)
         return
     if job.dry_run or job.defaults_file or save_dir or user or fill != FillOptions():
         raise click.UsageError(
@@ -118,6 +127,7 @@ def _rewind_or_rebuild(
     user: str | None,
     password_file: Path | None,
     fill: FillOptions,
+    against: Address | None,
     *,
     rebuild: bool,
 ) -> None:
@@ -129,7 +139,7 @@ def _rewind_or_rebuild(
     started = time.monotonic()
     with job.running(address) as context:
         account = None if user is None or password_file is None else read_account(user, password_file)
-        outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir, rebuild))
+        outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir, rebuild, against))
     print_data(_as_json(address, outcome, time.monotonic() - started), form)
     exit_if_refused(outcome)
     if form == "table" and not job.dry_run:

@@ -69,22 +69,32 @@ def _takeover_report(result: TakeoverResult, *, dry_run: bool) -> Report:
 
 @click.command("hand-over")
 @click.option("--dry-run", is_flag=True, help="Only check that the other cluster is a standby of this one.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="If the other cluster has already taken over without some transactions, give those up. This resets the log.",
+)
 @output_option
 @with_client
-def hand_over(client: AdminClient, form: Format, dry_run: bool) -> None:
+def hand_over(client: AdminClient, form: Format, dry_run: bool, accept_loss: bool) -> None:
     """Fence the source, and make this cluster a standby of the one in source.standby.
 
     No server takes writes until `kingbus source take-over` has run in the other cluster. To go back before that, run it
     in this one (docs/tasks/replicate-to-another-region.md).
 
+    If the other cluster has taken over while this one was lost, the source is fenced too. The exit code is 1 if this
+    cluster then has transactions that the other one lacks, until you add --accept-loss.
+
     The command is safe to retry.
     """
-    result = client.hand_over(dry_run=dry_run)
+    result = client.hand_over(dry_run=dry_run, accept_loss=accept_loss)
     show(client.last_json, form, _hand_over_report(result, dry_run=dry_run))
     if result.already_done:
         click.echo("Nothing was changed: the cluster is already a standby.", err=True)
     elif dry_run:
         click.echo("This was a dry run: nothing was changed.", err=True)
+    if result.obstacles:
+        sys.exit(1)
 
 
 def _hand_over_report(result: HandOverResult, *, dry_run: bool) -> Report:
@@ -94,7 +104,10 @@ def _hand_over_report(result: HandOverResult, *, dry_run: bool) -> Report:
             **fenced,
             "Standby of": text(result.to),
             "Log ends at": text(result.log_end),
+            **({"Errant": text(result.errant_gtids)} if result.errant_gtids else {}),
+            **numbered("Obstacle", result.obstacles),
             **numbered("Warning", result.warnings),
+            **numbered("Next", result.next_steps),
         }
     )
 

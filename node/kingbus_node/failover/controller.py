@@ -126,7 +126,7 @@ class FailoverController:
         self._purger = BinlogPurger(self.topology)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._external_watch = ExternalWatch(self.topology)
-        self.roles = RoleChanges(self.topology, self._run_to_end, self._request_promotion)
+        self.roles = RoleChanges(self.topology, switcher, self._run_to_end, self._request_promotion)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed

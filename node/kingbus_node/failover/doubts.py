@@ -19,6 +19,7 @@ from typing import Final
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.failed_transactions import FailureWatch
+from kingbus_node.failover.lost_region import rewound_servers, without_unrewound
 from kingbus_node.failover.missing_databases import MissingDatabases
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.parallel_hazards import open_statements
@@ -69,6 +70,8 @@ class DoubtRecorder:
             changes |= _lasting_signs(seen)
             changes |= Metadata.open_statements.to(open_statements(seen.metadata, replicas))
             changes |= without_doubt(old, old.source.identity)
+            if rewound := rewound_servers(seen):
+                changes |= without_unrewound(old, rewound)
             for identity, doubt in signs.values():
                 changes |= with_doubt(old | changes, identity, doubt)
             return changes
@@ -127,6 +130,8 @@ class DoubtRecorder:
                 changes |= Metadata.uncopied_accounts.to(uncopied_accounts)
             if not equal:
                 return changes | with_doubt(old, identity, Doubt.DIFFERS)
+            if str(endpoint) in old.unrewound.servers:
+                changes |= without_unrewound(old, [str(endpoint)])
             return changes | without_doubt(old, identity) if clears_mark else changes
 
         self._topology.record(leader_term, change)

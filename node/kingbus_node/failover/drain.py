@@ -29,7 +29,6 @@ from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import why_not_clean
 from kingbus_node.failover.topology import Topology, with_drained
 from kingbus_node.ingest.switch import SourceSwitcher
-from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
@@ -262,7 +261,7 @@ class Drainer:
                 status = seen.status(endpoint)
                 if status is None or status.is_drained:
                     continue
-                if seen.is_standby and status.identity.key == source_identity(seen.state):
+                if seen.has_handed_over(endpoint, status):
                     continue  # the cluster has handed over, and the other one has not taken over yet
                 if endpoint != seen.source and status.upstream is None and seen.needs_fencing(endpoint, status):
                     if why := why_not_clean(seen, endpoint, status):  # it may have come back with another disk

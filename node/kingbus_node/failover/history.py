@@ -93,7 +93,7 @@ def with_requester(metadata: Metadata, number: int, requester: str | None) -> Ch
 
 def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:
     """Return the change that opens a record for each source that the latest promotions have replaced. It is derived
-    from what leaders of every release store.
+    from what leaders of every release store. A server with transactions that a hand-over has discarded gets one too.
     """
     running = metadata.promotion
     last = metadata.last_promotion
@@ -113,6 +113,10 @@ def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:
             continue
         if one.former not in records or records[one.former].promotion < one.number:
             records[one.former] = AutomaticRejoin(RejoinState.WAITING, one.number, int(now))
+    hand_over, unrewound, _ = metadata.unrewound
+    for server in unrewound:
+        if server != source and (server not in records or records[server].promotion < hand_over):
+            records[server] = AutomaticRejoin(RejoinState.WAITING, hand_over, int(now))
     return changes | Metadata.rejoins.to(records)
 
 

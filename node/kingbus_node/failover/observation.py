@@ -27,6 +27,7 @@ from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
 from kingbus_node.failover.protection import (
     Reason,
+    against_options,
     candidate_problems,
     is_repointing,
     is_this_cluster,
@@ -218,6 +219,11 @@ class Observation:
         """Return whether this server was once the source. Another server at the same address does not count."""
         return (identity, str(endpoint)) in self.metadata.known_sources.values()
 
+    def has_handed_over(self, endpoint: Address, status: PolledServer) -> bool:
+        """Return whether a hand-over has fenced this server, and no other source has continued the log since."""
+        identity = status.identity.key
+        return self.is_standby and identity == source_identity(self.state) and self.was_source(endpoint, identity)
+
     def why_filtered(self, endpoint: Address, status: PolledServer) -> Text | None:
         """Return the refusal for a server that is a filtered replica, or None."""
         upstream = status.upstream
@@ -284,10 +290,17 @@ class Observation:
             return None
         doubt = find_doubt(self.metadata, status.identity.key) or self.sign_of_drift(endpoint, status)
         if doubt is None:
-            return self._why_uncompared(endpoint, status)
+            return self._why_unrewound(endpoint, status) or self._why_uncompared(endpoint, status)
         if self.why_source_doubted():  # each remedy relies on the source's rows
             return doubt.reason
         return doubt.describe(endpoint, self.source)
+
+    def _why_unrewound(self, endpoint: Address, status: PolledServer) -> Text | None:
+        """Return the doubt about a server that may have discarded transactions, unless its GTIDs show them."""
+        if str(endpoint) not in self.metadata.unrewound.servers or status.unfinished or self.errant_gtids(status):
+            return None
+        verify = suggest("replicas verify", endpoint, *against_options(self.state))
+        return Message("may have transactions that a hand-over has discarded. To compare it, run ", verify)
 
     def _why_uncompared(self, endpoint: Address, status: PolledServer) -> Text | None:
         """Return the doubt about a server of a new standby that nobody has compared with the source."""
@@ -297,7 +310,9 @@ class Observation:
             return None
         if status.upstream is None or status.unfinished:  # it has yet to be filled, which compares it
             return None
-        return Message(f"has not been compared with {self.source}: run ", suggest("candidates verify", endpoint))
+        options = against_options(self.state)
+        command = suggest("replicas verify" if options else "candidates verify", endpoint, *options)
+        return Message(f"has not been compared with {self.source}: run ", command)
 
     def awaits_xa(self, endpoint: Address) -> bool:
         """Return whether a former source must stay fenced because of its prepared XA branches. MySQL lets a client
@@ -405,8 +420,8 @@ class Observation:
                 is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
                 reasons.insert(0 if is_cause else len(reasons), doubted)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
-            has_handed_over = self.is_standby and self.was_source(endpoint, status.identity.key)
-            if status.identity.key in (*others, None if has_handed_over else source_identity(self.state)):
+            source = None if self.has_handed_over(endpoint, status) else source_identity(self.state)
+            if status.identity.key in (*others, source):
                 reasons.insert(0, "has the same server_uuid or server_id as another server, perhaps from a copied disk")
         return reasons
 

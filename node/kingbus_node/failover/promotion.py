@@ -24,6 +24,7 @@ from kingbus_node.failover.blocked_applier import BlockedApplier
 from kingbus_node.failover.end_of_writes import EndOfWrites
 from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
+from kingbus_node.failover.lost_region import without_unrewound
 from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
@@ -104,10 +105,13 @@ class PromotionRunner:
         target = Address.parse(request.to)
         try:
             with as_rejection():
-                if request.is_hand_over:
-                    self._hand_over(leader_term, request, progress)
-                elif self._topology.source() == target:
+                if self._topology.source() == target and not request.is_hand_over:
                     self.make_writable(leader_term, target, progress, request)
+                elif request.is_takeover != self._topology.is_standby:  # it was made while an earlier one was ending
+                    advice = Message("See ", suggest("status"))
+                    raise CommandRejected("the cluster has just changed its role", advice=advice)
+                elif request.is_hand_over:
+                    self._hand_over(leader_term, request, progress)
                 else:
                     self._check_current(leader_term, request)
                     self._promote(leader_term, request, target, progress)
@@ -132,7 +136,7 @@ class PromotionRunner:
             if (old := self._connect_old_source(request, source)) is not None:
                 with topology.changing(source), old:
                     self._stop_writes(leader_term, request, source, old, progress)
-            elif not (seen := topology.observe()).is_protected:
+            elif not (seen := topology.observe()).is_protected and not request.accept_loss:
                 raise CommandRejected(seen.describe_loss(), advice=Message("First run ", suggest("source promote")))
             if not topology.config.source.standby.endpoints:
                 raise CommandRejected("source.standby is missing from the leader's configuration")
@@ -474,7 +478,7 @@ class PromotionRunner:
         errant = seen.errant_gtids(status)
         lost = why_not_replica(target, status, seen.state)
         filtered = seen.why_filtered(target, status)
-        marked = why_marked(target, status)
+        marked = why_marked(target, status, seen.state)
         why_errant = describe_errant(target, errant) if errant else None
         findings: list[Text | None] = [marked, filtered, status.backup, lost, why_errant]
         reasons: list[Text] = [*status.blockers, *status.other_readers, *(found for found in findings if found)]
@@ -549,6 +553,8 @@ class PromotionRunner:
         safe = {} if status.other_readers else with_protected(metadata, target)
         known = with_known_source(metadata, target, status)
         self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
+        if str(target) in metadata.unrewound.servers:  # the user has accepted its data
+            self._topology.record(leader_term, lambda old: without_unrewound(old, [str(target)]))
         try:
             self._open(leader_term, target, server, progress)
         except ServerDrained:  # end the promotion, so that another one can replace it

@@ -22,7 +22,7 @@ from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST
 from kingbus_node.dbserver.managed.requirements import describe_lossy_flush
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.dbserver.markers import replace_command
+from kingbus_node.dbserver.markers import Mark, replace_command
 from kingbus_node.dbserver.parallel_safety import FORMAT
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.parallel_hazards import describe_serial_catch_up
@@ -46,6 +46,8 @@ END_TEMPORARY_TABLES: Final = (
     "If that is a temporary table, which no copy includes, run SET GLOBAL binlog_format = 'ROW' on the source, and let "
     "the applications reconnect"
 )
+
+OTHER_CLUSTERS_SOURCE: Final = "HOST:PORT is the other cluster's source, and the option file FILE has a login for it."
 
 _ER_GTID_STRICT_OUT_OF_ORDER: Final = 1950
 
@@ -91,7 +93,8 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if stranger := why_stranger(endpoint, status, state):
         yield stranger  # alone, because its remedy is also that of all other problems
         return
-    found: list[Text | None] = [why_marked(endpoint, status), *status.blockers, *status.other_readers, status.backup]
+    marked = why_marked(endpoint, status, state)
+    found: list[Text | None] = [marked, *status.blockers, *status.other_readers, status.backup]
     yield from filter(None, found)
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
@@ -168,7 +171,27 @@ def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> Me
 
 
 def rebuild_command(endpoint: Address, state: LogState) -> Suggestion:
+    if _follows_cluster(state):
+        return suggest("source rejoin", endpoint, "--rebuild", "--from", "HOST:PORT", "--source-defaults-file", "FILE")
     return suggest("source rejoin", endpoint, "--rebuild", "--from", _donor(state))
+
+
+def against_options(state: LogState) -> Sequence[str]:
+    """Return the options that a comparison needs if the source is another cluster, which has no tables."""
+    return ("--against", "HOST:PORT", "--source-defaults-file", "FILE") if _follows_cluster(state) else ()
+
+
+def _follows_cluster(state: LogState) -> bool:
+    return state.metadata.settings.standby and bool(state.metadata.source.clusters)
+
+
+def mark_remedy(endpoint: Address, mark: Mark, state: LogState) -> Message:
+    """Return the advice for getting rid of a server's mark."""
+    if not (options := against_options(state)):
+        return mark.remedy(endpoint)
+    verb = "Rebuild it, or repair it and run " if mark is Mark.DIFFERS else "Run "
+    verify = suggest("replicas verify", endpoint, "--clear-mark", *options)
+    return Message(verb, verify, ". ", OTHER_CLUSTERS_SOURCE.removesuffix("."))
 
 
 def _donor(state: LogState) -> str:
@@ -185,11 +208,11 @@ def describe_errant(endpoint: Address, errant: str) -> Message:
     return Message(f"has errant transactions: {errant}. To undo them, run ", rewind)
 
 
-def why_marked(endpoint: Address, status: PolledServer) -> Message | None:
+def why_marked(endpoint: Address, status: PolledServer, state: LogState) -> Message | None:
     """Return why a server's data must not become the source's, or None. Such a server may still be a replica."""
     if not status.marks:
         return None
-    return Message(f"{status.marks[0].reason}. ", status.marks[0].remedy(endpoint))
+    return Message(f"{status.marks[0].reason}. ", mark_remedy(endpoint, status.marks[0], state))
 
 
 def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) -> Text | None:

@@ -88,6 +88,8 @@ def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -
         return UNFINISHED
     if status.dialect.flavor is not seen.state.flavor or seen.metadata.by_position:
         return "cannot be compared with the source by GTIDs: they are off, or one server is MySQL and the other MariaDB"
+    if seen.has_handed_over(endpoint, status):
+        return "is fenced until the cluster has read from the other one's source"
     if status.identity.key == source_identity(seen.state) or str(endpoint) in seen.metadata.skipped:
         return (
             "has run with the source's server_uuid or server_id, so it may have skipped transactions: give it its "
@@ -95,7 +97,8 @@ def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -
         )
     if seen.errant_gtids(status):
         return "has errant transactions"
-    return why_marked(endpoint, status) or seen.why_filtered(endpoint, status) or seen.why_doubted(endpoint, status)
+    marked = why_marked(endpoint, status, seen.state)
+    return marked or seen.why_filtered(endpoint, status) or seen.why_doubted(endpoint, status)
 
 
 def _why_not_replicating(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:

@@ -1,7 +1,8 @@
 """Pure functions that decide from one `Observation` whether a former source rejoins. `healing` acts on them.
 
 Only a server that a promotion has replaced has a `Metadata.rejoins` record, and that is closed as soon as the server
-replicates again. So nothing that an administrator does to a replica or to any other candidate is ever undone.
+replicates again. So nothing that an administrator does to a replica or to any other candidate is ever undone. The
+exception is a hand-over that resets the log, which opens a record for every server (`lost_region`).
 
 A record is also closed when its server is removed from the list, and then opens again if the server is listed again.
 Nobody has watched it in between, so it is rewound only if it has been fenced since it started.
@@ -19,7 +20,13 @@ from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.history import rejoined_state
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import describe_refill, why_no_failover, why_not_replica, why_starts_unfenced
+from kingbus_node.failover.protection import (
+    describe_refill,
+    mark_remedy,
+    why_no_failover,
+    why_not_replica,
+    why_starts_unfenced,
+)
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -73,6 +80,8 @@ def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDec
         return None
     if endpoint not in seen.polls:
         return RejoinDecision(RejoinState.LEFT, "it is no longer a candidate", is_unlisted=True)
+    if status is not None and seen.has_handed_over(endpoint, status):
+        return None
     if status is not None and (closed := _closed(seen, endpoint, status)):
         return closed
     if record.state.is_closed:
@@ -128,7 +137,7 @@ def retry_delay(failures: int) -> int:
 def _closed(seen: Observation, endpoint: Address, status: PolledServer) -> RejoinDecision | None:
     """Return how a rejoin has ended: the server is a replica, or is no longer Kingbus's to change. Otherwise None."""
     upstream = status.upstream
-    if status.is_held or _is_unfinished(status):
+    if status.is_held or _is_unfinished(status) or _has_discarded(seen, endpoint, status):
         return None
     if upstream is None:
         is_same = seen.was_source(endpoint, status.identity.key) and status.identity.key != source_identity(seen.state)
@@ -144,8 +153,12 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
     command = suggest("source rejoin", endpoint, "--rewind")
     if upstream is not None and is_taken_over(seen, endpoint, upstream):
         return RejoinDecision(RejoinState.WAITING, "its replication was stopped or repointed", Message("Run ", command))
-    if upstream is not None and not upstream.is_damaged and not _is_unfinished(status):
+    is_due = _is_unfinished(status) or _has_discarded(seen, endpoint, status)
+    if upstream is not None and not upstream.is_damaged and not is_due:
         return RejoinDecision(RejoinState.WAITING)  # without a reason, status shows the replica's own error
+    if seen.is_standby and status.marks and not (status.unfinished or seen.errant_gtids(status)):
+        reason = "the nodes have no login with which to compare it"
+        return RejoinDecision(RejoinState.WAITING, reason, mark_remedy(endpoint, status.marks[0], seen.state))
     if seen.poll(seen.source).failed:
         if seen.promotable_unnamed() or seen.awaits_repointing():  # the promotion comes first
             return RejoinDecision(RejoinState.WAITING, "the source is down")
@@ -163,6 +176,11 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
     if seen.config.source.failover.rejoin == "rewind":
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is rewinding it", action=RejoinAction.REWIND)
     return RejoinDecision(RejoinState.WAITING, f"{why}, and source.failover.rejoin is clean", Message("Run ", command))
+
+
+def _has_discarded(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    """Return whether a server has errant transactions since a hand-over has discarded them."""
+    return str(endpoint) in seen.metadata.unrewound.servers and bool(seen.errant_gtids(status))
 
 
 def _may_have_been_used(seen: Observation, endpoint: Address, status: PolledServer) -> bool:

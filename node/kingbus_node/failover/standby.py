@@ -21,6 +21,7 @@ from kingbus_node.dbserver.external_source import External, ExternalCluster, Ext
 from kingbus_node.failover.choice import catch_up_seconds
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.log_lag import log_lag
+from kingbus_node.failover.lost_region import discard_advice, errant_in_log
 from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import why_no_failover
@@ -31,9 +32,12 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention, suggest
+from kingbus_node.util.suggestions import suggest
 
 QUIET_SECONDS: Final = 2.0
+# These are plain text, because a suggested command gets the options that reach the reader's present cluster.
+HAND_OVER_THERE: Final = "`source hand-over`"
+TAKE_OVER_THERE: Final = "`source take-over`"
 
 
 def why_writes_go_on(seen: Observation, found: External, *, application_stopped: bool) -> Text:
@@ -43,8 +47,7 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
         if _is_own_standby(seen, found):
             return ""
         if found.role.role is not Role.HANDED_OVER and not application_stopped:
-            hand_over = mention("source hand-over")
-            return Message(f"the cluster at {source} still takes writes: run ", hand_over, " in that cluster first")
+            return f"the cluster at {source} still takes writes: run {HAND_OVER_THERE} in that cluster first"
     elif found.is_replica and not application_stopped:
         return (
             f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
@@ -113,6 +116,8 @@ def standby_status(seen: Observation) -> Standby:
         obstacles += lag_obstacles(seen, target)
     except CommandRejected as error:
         obstacles.append(Message(error))
+    if errant := errant_in_log(seen, external.found):
+        obstacles.append(Message(f"the cluster at {seen.source} lacks {errant}. ", discard_advice()))
     waiting_for: Text = ""
     if external.found is not None:
         waiting_for = why_writes_go_on(seen, external.found, application_stopped=False)
@@ -130,6 +135,7 @@ def standby_status(seen: Observation) -> Standby:
         uncopied_accounts=seen.metadata.uncopied_accounts,
         take_over_requested=seen.config.source.standby.take_over,
         waiting_for=waiting_for,
+        errant_gtids=errant,
     )
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.failover import PromotionResult, Step
@@ -14,10 +15,21 @@ from kingbus_node.api.standby import HandOverResult, Takeover, TakeoverResult
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.external_source import External, ExternalServer
+from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
 from kingbus_node.failover.external_watch import first_external, poll_external
+from kingbus_node.failover.lost_region import (
+    discard_advice,
+    errant_in_log,
+    has_taken_over,
+    restart_gtids,
+    still_applying,
+    with_unrewound,
+)
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.protection import OTHER_CLUSTERS_SOURCE, against_options, rebuild_command
 from kingbus_node.failover.standby import (
+    HAND_OVER_THERE,
+    TAKE_OVER_THERE,
     choose_target,
     describe_unreachable,
     lag_obstacles,
@@ -30,19 +42,24 @@ from kingbus_node.failover.standby import (
 )
 from kingbus_node.failover.steps import TAKEOVER_STAGES
 from kingbus_node.failover.topology import Topology
-from kingbus_node.store.cluster_role import Role
+from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
+from kingbus_node.store.cluster_role import Role, has_own_source_in_log
 from kingbus_node.store.metadata import Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention, suggest
+from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
 
 _PAGE: Final = "docs/tasks/move-a-database.md"
 _RETRY_AFTER: Final = 5.0
 """Seconds between two attempts of ``source.standby.take_over``, each of which pauses the reader for a moment."""
+_APPLY_TIMEOUT: Final = 10.0
+_POLL_INTERVAL: Final = 0.05
 
 RunPromotion = Callable[[Promotion], PromotionResult]
 """Requests a promotion, or joins the running one if that has its number, and waits for the result."""
@@ -54,10 +71,12 @@ class RoleChanges:
     def __init__(
         self,
         topology: Topology,
+        switcher: SourceSwitcher,
         run_promotion: RunPromotion,
         request_promotion: Callable[[LeaderTerm, Promotion, str], object],
     ) -> None:
         self._topology = topology
+        self._switcher = switcher
         self._run_promotion = run_promotion
         self._request_promotion = request_promotion
         self._retry_at = 0.0
@@ -149,14 +168,38 @@ class RoleChanges:
         promotion = Promotion(0, standby.next_source, standby.source, is_takeover=True)
         self._request_promotion(leader_term, promotion, "source.standby.take_over")
 
-    def hand_over(self, *, dry_run: bool) -> HandOverResult:
-        """Fence the source, and make the cluster a standby of ``source.standby``. A repeated command does no harm."""
+    def hand_over(self, leader_term: LeaderTerm, *, dry_run: bool, accept_loss: bool) -> HandOverResult:
+        """Fence the source, and make the cluster a standby of ``source.standby``. A repeated command does no harm.
+
+        `accept_loss`: give up the transactions that the other cluster has taken over without. See `lost_region`.
+        """
         seen = self._topology.observe_for_promotion()
-        standby = seen.config.source.standby
+        result, found = self._handed_over(seen) if seen.is_standby else self._fence(seen, accept_loss, dry_run)
+        if found is None or not (errant := errant_in_log(self._topology.observe(), found)):
+            return result
+        result = replace(result, errant_gtids=errant, already_done=False)
+        if not accept_loss:
+            lacks = f"the cluster at {result.to} has taken over without the errant transactions. "
+            return replace(result, obstacles=[Message(lacks, discard_advice())])
+        if dry_run:
+            return replace(result, warnings=[*result.warnings, "the log would be reset, and every server rewound"])
+        return self._discard(leader_term, result)
+
+    def _handed_over(self, seen: Observation) -> tuple[HandOverResult, External | None]:
+        """Return the result for a cluster that is a standby, and its source if that has yet to continue the log."""
         last = seen.metadata.last_promotion
-        if seen.is_standby:
-            former = "" if last is None else last.former
-            return HandOverResult(former, str(seen.source), str(seen.state.executed or ""), already_done=True)
+        former = "" if last is None else last.former
+        result = HandOverResult(former, str(seen.source), str(seen.state.executed or ""), already_done=True)
+        if not has_own_source_in_log(seen.metadata):
+            return replace(result, next_steps=[*_rewind_steps(seen)]), None
+        try:
+            return result, self._ask_external()
+        except ServerError as error:
+            raise CommandRejected(f"the source is fenced, but {seen.source} cannot be asked", cause=error) from error
+
+    def _fence(self, seen: Observation, accept_loss: bool, dry_run: bool) -> tuple[HandOverResult, External]:
+        """Run the promotion that makes the cluster a standby. Also return the state of its new source."""
+        standby = seen.config.source.standby
         if not standby.endpoints:
             raise CommandRejected("source.standby does not name the cluster to hand over to", advice=f"See {_PAGE}")
         if standby.take_over:
@@ -174,10 +217,65 @@ class RoleChanges:
             advice = "Nothing was changed. Check source.standby"
             raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
         warnings = [*_check_successor(self._topology.observe(), to, found)]
+        # Commits that miss the log can no longer reach a cluster that has taken over, so they must not delay the fence.
+        is_late = has_taken_over(seen, found)
+        if is_late and not accept_loss:
+            _refuse_wrong_direction(seen, to, found)
         if not dry_run:
-            result = self._run_promotion(running or Promotion(0, str(to), str(seen.source), is_hand_over=True))
-            warnings = [*result.warnings, *warnings]
-        return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings)
+            request = Promotion(0, str(to), str(seen.source), accept_loss=is_late, is_hand_over=True)
+            warnings = [*self._run_promotion(running or request).warnings, *warnings]
+        return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings), found
+
+    def _discard(self, leader_term: LeaderTerm, result: HandOverResult) -> HandOverResult:
+        """Reset the log, so that it continues from the last transactions that the other cluster has too."""
+        topology = self._topology
+        wait_until(lambda: not still_applying(topology.observe()), _APPLY_TIMEOUT, _POLL_INTERVAL)
+        with as_rejection(), self._switcher.lock.hold("the log is being reset"), self._switcher.paused(leader_term):
+            found = self._ask_external()
+            seen = topology.observe()
+            if not seen.is_standby or seen.metadata.promotion is not None or not errant_in_log(seen, found):
+                raise CommandRejected("a cluster has just changed its role", advice=Message("See ", suggest("status")))
+            if behind := still_applying(seen):
+                raise CommandRejected(
+                    f"the source is fenced, but {list_some(list(map(str, behind)))} has not applied the whole log",
+                    advice="Let it catch up, or stop its replication there. Then run this command again",
+                )
+            is_continuous = self._switcher.reset_after(leader_term, restart_gtids(seen, found), with_unrewound(seen))
+        seen = topology.observe()
+        steps = [*(_rewind_steps(seen) if is_continuous else _rebuild_steps(seen))]
+        steps.append("Reload the other replicas and CDC tools that are now refused, and take a new backup.")
+        return replace(result, log_end=str(seen.state.executed or ""), next_steps=steps)
+
+
+def _refuse_wrong_direction(seen: Observation, to: Address, found: External) -> None:
+    """Raise CommandRejected if both clusters take writes, and this one has taken over from the other."""
+    takeover = seen.metadata.takeover
+    if isinstance(found, ExternalCluster) and takeover is not None and takeover.time > found.role.took_over_at:
+        raise CommandRejected(
+            f"this cluster has taken over from the one at {to}, which still takes writes",
+            advice="Run this command in that cluster. To give up this one's transactions instead, add --accept-loss",
+        )
+
+
+def _rewind_steps(seen: Observation) -> Iterator[Text]:
+    """Yield how to get the discarded transactions off the servers."""
+    servers = [one for one in seen.config.source.servers if str(one) in seen.metadata.unrewound.servers]
+    if not servers:
+        return
+    if seen.config.source.failover.rejoin == "rewind":
+        yield Message("Kingbus now saves and undoes them on each server. ", suggest("status"), " says what is left.")
+        return
+    for server in servers:
+        command = suggest("source rejoin", server, "--rewind", *against_options(seen.state))
+        yield Message("Run ", command)
+    yield OTHER_CLUSTERS_SOURCE
+
+
+def _rebuild_steps(seen: Observation) -> Iterator[Text]:
+    yield f"The cluster at {seen.source} has purged binlogs that the servers need, so they cannot be rewound."
+    for server in seen.config.source.servers:
+        yield Message("Run ", rebuild_command(server, seen.state))
+    yield OTHER_CLUSTERS_SOURCE
 
 
 def _check_successor(seen: Observation, to: Address, found: External) -> Iterator[Text]:
@@ -190,7 +288,7 @@ def _check_successor(seen: Observation, to: Address, found: External) -> Iterato
             raise CommandRejected(f"{to} is not replicating", advice=f"Make it a replica of this cluster: see {_PAGE}")
         yield f"no server takes writes until you have let {to} catch up, reset its replication, and made it writable"
     elif found.role.role is Role.STANDBY and seen.metadata.cluster_uuid in found.chain:
-        yield Message("no server takes writes until you run ", mention("source take-over"), f" in the cluster at {to}")
+        yield f"no server takes writes until you run {TAKE_OVER_THERE} in the cluster at {to}"
     elif found.role.role is not Role.PRIMARY or seen.metadata.cluster_uuid in found.chain:
         raise CommandRejected(f"the cluster at {to} is not a standby of this one", advice=f"See {_PAGE}")
 
@@ -206,7 +304,7 @@ def _next_steps(seen: Observation, takeover: Takeover, found: External | None) -
             "the applications there, and close its database port to them."
         )
         if is_cluster:
-            yield Message("As soon as you reach it, run ", mention("source hand-over"), " in its cluster.")
+            yield f"As soon as you reach it, run {HAND_OVER_THERE} in its cluster."
             return
     elif is_cluster:
         return

@@ -15,7 +15,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
-from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.errors import Refused, ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
@@ -396,6 +396,8 @@ class Topology:
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection. Make changes over it only within `changing`."""
+        if endpoint in self.config.source.standby.endpoints:
+            raise Refused(f"{endpoint} is in source.standby.endpoints, so it does not get the admin account")
         return self._connections.as_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
 
     @contextlib.contextmanager

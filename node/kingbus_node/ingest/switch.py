@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.cluster.cluster import Cluster
@@ -40,7 +41,7 @@ from kingbus_node.source.resume import refuse_other_server
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import ForcedSwitch, Metadata
+from kingbus_node.store.metadata import Changes, ForcedSwitch, Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -240,6 +241,21 @@ class SourceSwitcher:
         """
         wanted = settings.after_promotion(self._config, self._log.state.metadata, endpoint)
         self._switch(leader_term, settings.Switch(wanted, endpoint, is_promotion=True, has_newest=has_newest))
+
+    def reset_after(self, leader_term: LeaderTerm, common: ExecutedSet, changes: Changes) -> bool:
+        """Reset the log of a standby, and read what its source has after `common`. Call this inside `paused`.
+
+        Return False if the source has purged some of that, so that the log begins at the source's present state.
+        `changes` are committed with the reset.
+        """
+        state = self._log.state
+        current = settings.effective_settings(self._config, state.metadata)
+        replica = ReplicaIdentity(current.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
+        result = run_preflight(current, replica, state.flavor, common)
+        start = "current" if result.purged else common.to_json()
+        wanted = replace(settings.after_switch(self._config, state.metadata, {"start": start}), forced=())
+        self._switch(leader_term, settings.Switch(wanted, result.endpoint, reset_log=True, changes=changes))
+        return not result.purged
 
     def _switch(self, leader_term: LeaderTerm, switch: settings.Switch) -> None:
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)

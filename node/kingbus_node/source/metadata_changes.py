@@ -27,7 +27,7 @@ def metadata_changes(state: LogState, info: SourceInfo, plan: DumpPlan, switch: 
     metadata = state.metadata
     changes: Changes = {KEY_FLAVOR: info.flavor.value} if state.flavor is None else {}
     if switch is not None:
-        changes |= Metadata.settings.to(switch.settings)
+        changes |= switch.changes | Metadata.settings.to(switch.settings)
     if info.semi_sync and not info.semi_sync_dormant and not metadata.semi_sync:
         changes |= Metadata.semi_sync.to(True)
     reset_log = switch is not None and switch.reset_log
@@ -43,7 +43,7 @@ def metadata_changes(state: LogState, info: SourceInfo, plan: DumpPlan, switch: 
     if switch is not None and (switch.reset_log or metadata.discarded is not None):
         changes |= Metadata.discarded.to(_discarded_gtids(state, info, switch))
     if reset_log:
-        logger.warning("resetting the log, as requested with --reset-log: all its transactions are discarded")
+        logger.warning("resetting the log, as an administrator has requested: all its transactions are discarded")
         changes |= (
             Metadata.reset_file.to(state.file_id + 1) | Metadata.accepted_purged.to({}) | Metadata.unlogged.to("")
         )

@@ -19,13 +19,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, get_args
 
 from kingbus_node.config.loader import ConfigError, with_source
 from kingbus_node.config.schema import MAX_PATIENCE, Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import Metadata, StoredSettings
+from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import mention, suggest
@@ -51,6 +51,7 @@ class Switch:
       queries.
     `has_newest`: the server is known to have got the log's newest transaction from this cluster. That spares the check
       for a reused GTID, for which the server reads its binlog up to that transaction.
+    `changes`: further metadata that must be committed in the same entry.
     """
 
     settings: StoredSettings
@@ -60,6 +61,7 @@ class Switch:
     forced: bool = False
     is_promotion: bool = False
     has_newest: bool = False
+    changes: Changes = field(default_factory=dict)
 
     def is_committed(self, metadata: Metadata) -> bool:
         return metadata.settings == self.settings
@@ -191,17 +193,19 @@ def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]
     unknown = sorted(set(changes) - set(KEYS))
     if unknown:
         raise ConfigError("source settings", [f"{name}: expected one of {', '.join(KEYS)}" for name in unknown])
+    kept = "" if "endpoints" in changes else metadata.settings.accept_missing
     tls = changes.get("tls")
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
     base = _configured(config, metadata)
+    if metadata.settings.standby:  # only the file names its source
+        changes = {key: value for key, value in changes.items() if key != "endpoints"}
     settings = with_source(config, {**base, **_merge_changes(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         problem = (
             f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
         )
         raise ConfigError("source settings", [problem])
-    kept = "" if "endpoints" in changes else metadata.settings.accept_missing
     return replace(_updated(metadata.settings, settings), accept_missing=kept)
 
 
@@ -215,7 +219,9 @@ def after_switch(
 
 def after_promotion(config: Config, metadata: Metadata, server: Address) -> StoredSettings:
     """Return the stored settings once `server` is the source. In a standby, that is the takeover."""
-    return replace(after_switch(config, metadata, {"endpoints": [str(server)]}), standby=False)
+    if metadata.settings.standby:
+        metadata |= Metadata.settings.to(replace(metadata.settings, standby=False))
+    return after_switch(config, metadata, {"endpoints": [str(server)]})
 
 
 def with_stopped(config: Config, metadata: Metadata, value: bool) -> StoredSettings:
@@ -290,8 +296,9 @@ def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dic
 
 def _updated(stored: StoredSettings, settings: SourceSettings) -> StoredSettings:
     """Return `stored` with the values that `settings` has for `KEYS`."""
+    endpoints = settings.standby.endpoints if stored.standby else ()
     configured: dict[str, Json] = {
-        "endpoints": [str(endpoint) for endpoint in settings.endpoints],
+        "endpoints": [str(endpoint) for endpoint in endpoints or settings.endpoints],
         "flavor": settings.flavor,
         "user": settings.user,
         "server_id": settings.server_id,

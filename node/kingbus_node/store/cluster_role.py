@@ -31,13 +31,16 @@ class ClusterRole:
     event_scheduler: bool = False
     disabled_events: Sequence[str] = ()
     server_ids: Sequence[str] = ()  # of its past and present sources
+    took_over_at: int = 0  # Unix seconds; 0 if it never has
 
     @classmethod
     def of(cls, metadata: Metadata) -> ClusterRole:
         role = Role.PRIMARY
         if metadata.settings.standby and metadata.promotion is None:
             role = Role.HANDED_OVER if has_own_source_in_log(metadata) else Role.STANDBY
-        return cls(role, metadata.event_scheduler, metadata.disabled_events, sorted(metadata.known_sources))
+        server_ids = sorted(metadata.known_sources)
+        took_over_at = 0 if metadata.takeover is None else metadata.takeover.time
+        return cls(role, metadata.event_scheduler, metadata.disabled_events, server_ids, took_over_at)
 
     @classmethod
     def parse(cls, text: str | None) -> ClusterRole:

@@ -276,6 +276,14 @@ class LastComparison(NamedTuple):
     time: int  # Unix seconds
 
 
+class Unrewound(NamedTuple):
+    """The servers that may have transactions which a hand-over has discarded: see `failover.lost_region`."""
+
+    hand_over: int  # the number of its promotion
+    servers: Sequence[str]
+    hidden: Sequence[str]  # those of them that are left from an earlier one, so that their GTIDs prove nothing
+
+
 class Key(Generic[_T]):
     """A typed attribute of `Metadata`. It has its default while the stored value is missing or of another type."""
 
@@ -365,6 +373,7 @@ class Metadata(Mapping[str, Json]):
     # A standby: see `failover.standby`
     uncopied_accounts: Key[Sequence[str]] = Key("uncopied_accounts", ())  # of its source, as the last fill has found
     takeover: Key[Takeover | None] = Key("takeover", None)  # the last; recorded just before the standby ends
+    unrewound: Key[Unrewound] = Key("unrewound", Unrewound(0, (), ()))
 
     # Where each pod runs, by the host name in its address, as the operator reports it
     places: Key[Mapping[str, Place]] = Key("places", {})
