@@ -24,6 +24,10 @@ _ROW_FORMAT_HEADS: Final = (
     b"TRUN",  # of a MEMORY table after a restart
 )
 _HEADS: Final = np.dtype([("text", f"S{_HEAD}")])
+_HEARTBEAT: Final = b"INSERT INTO mysql.rds_heartbeat2"
+"""Amazon RDS logs this as a statement in any format. It reads no other table, so parallel apply cannot change it."""
+_LONG_HEADS: Final = np.dtype([("text", f"S{len(_HEARTBEAT)}")])
+_HARMLESS_HEADS: Final = (*_ROW_FORMAT_HEADS, _HEARTBEAT)
 
 LOAD_DATA: Final = int(EventType.EXECUTE_LOAD_QUERY)
 """The event of a LOAD DATA that is logged as a statement."""
@@ -31,7 +35,7 @@ LOAD_DATA: Final = int(EventType.EXECUTE_LOAD_QUERY)
 
 def is_statement_change(event: bytes) -> bool:
     """Return whether a valid QUERY event, which does not end its transaction, changes rows."""
-    return not event.startswith(_ROW_FORMAT_HEADS, statement_offset(event))
+    return not event.startswith(_HARMLESS_HEADS, statement_offset(event))
 
 
 def last_statement_change(buf: Buffer, events: Events, found: Boundaries) -> MariadbState | None:
@@ -50,6 +54,9 @@ def last_statement_change(buf: Buffer, events: Events, found: Boundaries) -> Mar
         for i in np.flatnonzero(events.type[rows] == EventType.QUERY_COMPRESSED).tolist():
             heads[i] = _compressed_head(memoryview(buf)[int(at[i]) : int(end[i])])
         is_change[rows] = ~np.isin(heads, _ROW_FORMAT_HEADS)
+        is_long = is_change[rows] & (end - at >= len(_HEARTBEAT))
+        if is_long.any():
+            is_change[rows[is_long]] = gather(buf, at[is_long], _LONG_HEADS)["text"] != _HEARTBEAT
     if not is_change.any():
         return None
     last = int(is_change.nonzero()[0][-1])

@@ -39,13 +39,16 @@ LOAD_CASCADES_IN_APPLIER: Final = f"DO IF({_SEES_CASCADES} AND {_MAY_OPEN_TABLES
 """The value for init_replica, which also covers an applier that starts with its server. Servers persist this text, and
 Kingbus recognizes it there, so it must not change.
 """
+LOAD_CASCADES_IN_FILTERED_APPLIER: Final = LOAD_CASCADES_IN_APPLIER.replace("DO ", "SET @kingbus_cascades = ", 1)
+"""The same for an applier with a filter on tables, which fails at any statement that only reads tables, except SET."""
+CASCADE_LOADERS: Final = (LOAD_CASCADES_IN_APPLIER, LOAD_CASCADES_IN_FILTERED_APPLIER)
 
 _SEARCH_INTERVAL: Final = 60.0  # seconds
 
 
 def lacks_cascade_loading(dialect: Dialect, variables: Variables) -> bool:
     """Return whether the release has the fault, and its applier starts without `LOAD_CASCADES_IN_APPLIER`."""
-    return dialect.may_skip_cascades and LOAD_CASCADES_IN_APPLIER not in variables.get(INIT_REPLICA, "")
+    return dialect.may_skip_cascades and not any(one in variables.get(INIT_REPLICA, "") for one in CASCADE_LOADERS)
 
 
 class CascadeReader:

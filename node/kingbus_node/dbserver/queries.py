@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Disconnected, ServerError
 
 Row = tuple[str | None, ...]
+
+_PAGE_ROWS: Final = 2000
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,3 +78,12 @@ def only_value(rows: Sequence[Row], question: str) -> str:
     if not rows or not rows[0]:
         raise Disconnected(f"expected a row in the answer to {question!r}, found none")
     return rows[0][0] or ""
+
+
+def read_pages(server: Queries, select: str) -> Iterator[Mapping[str, str | None]]:
+    """Yield the rows of a query on a system table, which together may exceed the size limit of one reply."""
+    for offset in itertools.count(0, _PAGE_ROWS):
+        rows = server.table(f"{select} LIMIT {offset}, {_PAGE_ROWS}")
+        yield from rows
+        if len(rows) < _PAGE_ROWS:
+            return

@@ -32,11 +32,12 @@ from kingbus_node.dbserver.write_hold import WriteHolder, row_lock, table_lock
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.verify import survey
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope
-from kingbus_node.jobs.copies.verify.servers import Endpoint, Servers
+from kingbus_node.jobs.copies.verify.servers import Servers
 from kingbus_node.jobs.copies.verify.verdict import Outcome
 from kingbus_node.util.addresses import Address
 

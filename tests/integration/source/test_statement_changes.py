@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 from support.binlogs.captured import transactions_in
 from support.binlogs.make import block
+from support.servers.providers import HEARTBEAT
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm
 from kingbus_node.binlog.statement_changes import last_statement_change
@@ -83,3 +84,9 @@ def test_only_changes_in_statement_format_are_found(pool, release, tmp_path):
         transactions = found_in_last_binlog(server)
         assert len(transactions) == len(statements)
         assert [reported for _, reported, _ in transactions] == [gtid for gtid, _, _ in transactions]
+
+    server.sql(
+        "SET GLOBAL log_bin_compress = 0", "CREATE TABLE mysql.rds_heartbeat2 (id INT PRIMARY KEY, value BIGINT)"
+    )
+    server.sql("FLUSH BINARY LOGS", *HEARTBEAT)
+    assert [reported for _, reported, _ in found_in_last_binlog(server)] == [None]

@@ -12,8 +12,7 @@ from typing import Final, NamedTuple
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.fingerprints.snapshot import read_pages
-from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.queries import Queries, read_pages
 
 _DENIED: Final = (
     *(ER.ACCESS_DENIED_ERROR, ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR),

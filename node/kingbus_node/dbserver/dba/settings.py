@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
+from kingbus_node.dbserver.cascades import CASCADE_LOADERS, INIT_REPLICA
 from kingbus_node.dbserver.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
@@ -191,7 +191,7 @@ def missing_options(variables: Variables, wanted: Mapping[str, str]) -> str:
 def _changes(variables: Variables, wanted: Mapping[str, str]) -> Settings:
     """Return the wanted settings that the server has, with another value."""
     named = {variables.own_name(name): value for name, value in wanted.items()}
-    if variables.get(INIT_REPLICA) == LOAD_CASCADES_IN_APPLIER:  # Kingbus's own statement changes no data
+    if variables.get(INIT_REPLICA) in CASCADE_LOADERS:  # Kingbus's own statement changes no data
         named.pop(INIT_REPLICA, None)
     return {name: value for name, value in named.items() if variables.get(name, value) != value}
 

@@ -8,8 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, ObjectName, Part, Scope, digest, digests
-from kingbus_node.dbserver.fingerprints.snapshot import read_pages
-from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.queries import Queries, read_pages
 
 
 class _GrantTable(NamedTuple):

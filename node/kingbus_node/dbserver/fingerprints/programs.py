@@ -17,10 +17,10 @@ from typing import Final
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
-from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.tables import user_databases
 from kingbus_node.dbserver.object_errors import GONE, READ_ONLY_TRANSACTION, is_about_object, is_unreadable
-from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.queries import Queries, read_pages
 from kingbus_node.dbserver.sql_words import (
     canonical_word,
     group_end,

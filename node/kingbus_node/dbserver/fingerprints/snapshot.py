@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import queue
 import threading
 import time
@@ -26,7 +25,6 @@ _T = TypeVar("_T")
 _TICK_INTERVAL: Final = 0.1
 _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one statement
 _CLOSE_WAIT: Final = 5.0
-_PAGE_ROWS: Final = 2000
 _SESSION: Final = "SELECT ID, HOST, @@server_id FROM information_schema.PROCESSLIST WHERE ID"
 """Names a session for KILL, with its client's port. The id alone may be another's, if the address leads elsewhere."""
 _NEUTRAL: Final[Mapping[str, str | int]] = {
@@ -66,15 +64,6 @@ def neutralize_session(server: Queries) -> None:
     values = {name: _NEUTRAL[str(name)] for name, _ in known}
     settings = (f"{name} = {quote(value) if isinstance(value, str) else value}" for name, value in values.items())
     server.query(f"SET SESSION {', '.join(settings)}")
-
-
-def read_pages(server: Queries, select: str) -> Iterator[Mapping[str, str | None]]:
-    """Yield the rows of a query on a system table, which together may exceed the size limit of one reply."""
-    for offset in itertools.count(0, _PAGE_ROWS):
-        rows = server.table(f"{select} LIMIT {offset}, {_PAGE_ROWS}")
-        yield from rows
-        if len(rows) < _PAGE_ROWS:
-            return
 
 
 class Snapshot(Queries):

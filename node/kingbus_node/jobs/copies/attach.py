@@ -13,6 +13,7 @@ from typing import Final
 
 from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.config.schema import SourceTls
+from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER, LOAD_CASCADES_IN_FILTERED_APPLIER
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -184,6 +185,9 @@ def _ignore_provider_tables(session: DbaSession, channel: ReplicaChannel) -> Non
     # `managed` is None in a dry run, and for the copy of a server that is not a provider's.
     if managed is not None and managed.ignored:
         channel.ignore_provider_tables(managed.ignored)
+        if session.variables().get(INIT_REPLICA) == LOAD_CASCADES_IN_APPLIER:
+            scope = "PERSIST" if session.can_persist else "GLOBAL"
+            session.run(f"SET {scope} {INIT_REPLICA} = {quote(LOAD_CASCADES_IN_FILTERED_APPLIER)}")
         lines = " and ".join(f"replicate_wild_ignore_table = {pattern}" for pattern in sorted(managed.ignored))
         session.observer.note(
             f"To leave out the same tables after a restart, {session.address} needs {lines} in my.cnf."

@@ -159,7 +159,7 @@ def _with_loaded_plugins(session: DbaSession, logins: Mapping[Account, Row]) -> 
     if session.dialect.is_mariadb:
         return {}
     loaded = {name.lower() for name in loaded_plugins(session)}
-    found = {}
+    found: dict[Account, Row] = {}
     for account, row in logins.items():
         if str(row["plugin"]).lower() not in loaded:
             needs_no_password = row["plugin"] == _NATIVE and not row["authentication_string"]  # such as a role

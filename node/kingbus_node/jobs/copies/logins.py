@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from kingbus_node.api.connection import AdminError
 from kingbus_node.config.loader import configured_source
@@ -19,9 +20,21 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.roles import resolve
-from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
+
+
+class Endpoint(NamedTuple):
+    """A server's address, and the login for it."""
+
+    login: Login
+    address: Address
+    is_external: bool = False  # see `ClusterView.is_external`
+
+    def log_in(self, job: Job, observer: Observer | None = None) -> DbaSession:
+        """Open a session for a `job` that only reads, if the server is external."""
+        assert not (self.is_external and job.runs_statements)
+        return DbaSession(self.login, self.address, observer, job=job | Job.EXTERNAL if self.is_external else job)
 
 
 def read_logins(context: JobContext, options: FillOptions) -> list[Login]:

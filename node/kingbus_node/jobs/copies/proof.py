@@ -24,12 +24,11 @@ from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.external_accounts import has_external_accounts
 from kingbus_node.jobs.copies.loading.refusals import NOT_CREATED
-from kingbus_node.jobs.copies.logins import ServerLogins
+from kingbus_node.jobs.copies.logins import Endpoint, ServerLogins
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.own_accounts import kept_accounts
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.verify.compare import compare_servers
-from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text

@@ -457,7 +457,10 @@ class NewReplica:
         session = self._session
         self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
         remove_channels(session)
-        activate_accounts(session)
+        if self._cluster.is_standby:  # the session's account is kept, and still needs its roles to create the nodes'
+            session.run(FLUSH_PRIVILEGES)
+        else:
+            activate_accounts(session)
         copy = self._server_with_copy(plan)
         plugin = semi_sync_plugin(copy) if _follows_clone(plan) else None  # the restart loads the donor's plugins
         settle_semi_sync(session, plugin or semi_sync_plugin(session), copy, is_needed=self._cluster.has_failover)

@@ -20,11 +20,12 @@ from kingbus_node.dbserver.fingerprints.model import (
     describe_not_compared,
 )
 from kingbus_node.dbserver.fingerprints.tables import user_databases
+from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.copies.verify.accounts import SeparateAccounts
 from kingbus_node.jobs.copies.verify.definitions import settle_definitions
 from kingbus_node.jobs.copies.verify.rows import RowCheck
 from kingbus_node.jobs.copies.verify.scope import Scope
-from kingbus_node.jobs.copies.verify.servers import Endpoint, Server, Servers
+from kingbus_node.jobs.copies.verify.servers import Server, Servers
 from kingbus_node.jobs.copies.verify.survey import Survey, SuspectRows, list_tables
 from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared, Verdict
 from kingbus_node.store.state import LogState

@@ -30,11 +30,10 @@ from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
-from kingbus_node.jobs.copies.logins import ServerLogins, is_standby, refuse_external_source
+from kingbus_node.jobs.copies.logins import Endpoint, ServerLogins, is_standby, refuse_external_source
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
-from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text

@@ -9,17 +9,16 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.comparison.compare import has_committed, logged_gtids, new_foreign_gtids
 from kingbus_node.dbserver.dba.account_rows import can_read_accounts
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.dba.session import first_login
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
@@ -30,27 +29,14 @@ from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.dbserver.write_hold import Hold, WriteHolder
 from kingbus_node.jobs.copies.blocking import ComparisonGuard
 from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
+from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.copies.source_binlog import other_history, served_position
 from kingbus_node.store.state import LogState
-from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 _POLL_INTERVALS: Final = (0.001, 0.02)  # at first and at most. The closer the snapshots, the fewer suspects
 _STOP_GRACE: Final = 3.0  # seconds for which replication may be stopped, as it is when a replica is repointed
-
-
-class Endpoint(NamedTuple):
-    """A server's address, and the login for it."""
-
-    login: Login
-    address: Address
-    is_external: bool = False  # see `ClusterView.is_external`
-
-    def log_in(self, job: Job, observer: Observer | None = None) -> DbaSession:
-        """Open a session for a `job` that only reads, if the server is external."""
-        assert not (self.is_external and job.runs_statements)
-        return DbaSession(self.login, self.address, observer, job=job | Job.EXTERNAL if self.is_external else job)
 
 
 class Server:

@@ -33,7 +33,7 @@ from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
-from kingbus_node.jobs.copies.verify.servers import Endpoint
+from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.progress import RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer

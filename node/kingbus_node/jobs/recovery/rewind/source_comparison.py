@@ -26,11 +26,11 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.fingerprints.model import Difference
 from kingbus_node.dbserver.markers import Mark, read_marks
+from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.copies.marking import marked_tables, remove_marks, set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, FillReport, Proof
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope
-from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Finding, Verdict
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
