@@ -19,7 +19,6 @@ from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.waiting import wait_until
 
 PREPARE = "kingbus source prepare db1:3306 --candidate db2:3306 --standby-of old:3306 --standby-defaults-file old.cnf"
-SET_UP = "kingbus setup node-1.example node-2.example node-3.example\ncluster/install.sh\n. cluster/env"
 _TO_READ = "REPLICATION SLAVE, REPLICATION CLIENT, SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, RELOAD, PROCESS"
 _READ_ONLY = 1290  # ER_OPTION_PREVENTS_STATEMENT
 
@@ -52,6 +51,19 @@ def start_old_source(site: Site, pool, release: str) -> Server:
     return old
 
 
+def set_up(site: Site, nodes: int) -> None:
+    site.type(f"kingbus setup {' '.join(f'node-{number + 1}.example' for number in range(nodes))}")
+    site.type("cluster/install.sh")
+    site.type(". cluster/env")
+
+
+def add_candidate(site: Site, name: str) -> None:
+    if site.prepare(
+        command := f"kingbus candidates add {name}:3306 --method dump"
+    ):  # MariaDB has restarted with new lines
+        site.type(command)
+
+
 def insert(server: Server, value: int) -> None:
     with closing(connect(server.port, user="app", password="writes")) as application:
         application.query(f"INSERT INTO shop.t VALUES ({value})")
@@ -68,10 +80,10 @@ def accounts(server: Server) -> object:
 @pytest.mark.timeout(900)
 @pytest.mark.long(but="mariadb*")
 @pytest.mark.parametrize(
-    ("old_release", "new_release"),
-    [("mariadb-10.11", "mariadb-10.11"), ("mysql-8.0", "mysql-8.4"), ("rds", "mysql-8.4")],
+    ("old_release", "new_release", "nodes"),
+    [("mariadb-10.11", "mariadb-10.11", 1), ("mysql-8.0", "mysql-8.4", 3), ("rds", "mysql-8.4", 1)],
 )
-def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old_release):
+def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old_release, nodes):
     old = start_old_source(site, pool, old_release)
     db1, db2 = site.servers["db1"], site.servers["db2"]
     numbers = itertools.count(1)
@@ -88,10 +100,10 @@ def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old
 
     with repeating(write, 0.05):
         site.prepare(PREPARE)
-        printed = [line.strip() for line in site.output.splitlines() if line.startswith("    kingbus candidates add")]
-        assert len(printed) == 2
-        for command in (*SET_UP.splitlines(), *printed):
-            site.type(command)
+        first, second = (line for line in site.output.splitlines() if line.startswith("    kingbus candidates add"))
+        set_up(site, nodes)
+        site.type(first)
+        site.type(f"{second} --method dump")  # a clone of db1 would need a service manager to restart db2
         old.sql("DROP USER kingbus")
         refused(site, "kingbus source take-over")
         old.sql("SET GLOBAL read_only = ON")
@@ -117,21 +129,18 @@ def test_routine_commands_leave_the_external_source_alone(site: Site, pool, new_
     db1, db2 = site.servers["db1"], site.servers["db2"]
     alone = PREPARE.replace(" --candidate db2:3306", "")
     site.prepare(alone)
-    for command in SET_UP.splitlines():
-        site.type(command)
+    set_up(site, 1)
     theirs = accounts(old)
     # The DBA's login works on the old source too, so only its log shows that no command has used it there.
     with closing(connect(old.port, user="root", password="")) as watcher:
         watcher.query("SET GLOBAL log_output = 'TABLE', general_log = ON")
         site.type("kingbus candidates add db1:3306")
         assert "only candidate" in refused(site, "kingbus candidates retire db1:3306")
-        if old.flavor is Flavor.MARIADB:
-            assert site.prepare("kingbus candidates add db2:3306") == ["db2"]
-        site.type("kingbus candidates add db2:3306")
+        add_candidate(site, "db2")
         site.type("kingbus candidates tune db2:3306")
         site.type("kingbus users add reader")
         assert "standby" in refused(site, "kingbus users add analyst --query-as analyst")
-        site.type("kingbus passwords rotate")
+        site.type("kingbus passwords rotate --all")
         site.type("kingbus source restore-accounts --yes")
         site.type("kingbus config check && kingbus config apply")
         assert "standby" in refused(site, "kingbus failover off --yes")
@@ -139,7 +148,7 @@ def test_routine_commands_leave_the_external_source_alone(site: Site, pool, new_
             refused(site, f"kingbus {command} old:3306")
         site.prepare(alone)
         site.type("kingbus candidates retire db1:3306")
-        site.type("kingbus candidates add db1:3306")
+        add_candidate(site, "db1")
         watcher.query("SET GLOBAL general_log = OFF")
     logins = old.sql("SELECT DISTINCT argument FROM mysql.general_log WHERE command_type = 'Connect'")
     assert logins
@@ -155,7 +164,7 @@ def test_routine_commands_leave_the_external_source_alone(site: Site, pool, new_
 
     # A change through the binlog would hit the accounts of a cluster that is a standby of this one.
     copied, executed = accounts(db1), json.loads(site.type("kingbus status -o json"))["gtid"]["executed"]
-    site.type("kingbus passwords rotate")
+    site.type("kingbus passwords rotate --all")
     site.wait_protected("kingbus source primary", 1)
     assert (accounts(db1), json.loads(site.type("kingbus status -o json"))["gtid"]["executed"]) == (copied, executed)
 
@@ -163,3 +172,39 @@ def test_routine_commands_leave_the_external_source_alone(site: Site, pool, new_
     assert "standby" not in (site.shell.directory / "cluster/kingbus.yaml").read_text()
     insert(db1, 2)
     wait_until(lambda: db2.value("SELECT MAX(a) FROM shop.t") == 2, 60, "the row on the replica")
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.long
+@pytest.mark.parametrize("new_release", ["mysql-8.4", "mariadb-10.11"])
+def test_two_clusters_are_prepared_for_each_other_and_change_roles(site: Site):
+    db1, db3 = site.servers["db1"], site.server("db3")
+    db1.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)")
+    db1.sql("CREATE USER app IDENTIFIED BY 'writes'", "GRANT INSERT ON shop.* TO app")
+
+    def write_login(directory: str) -> None:
+        password = (site.shell.directory / directory / "repl.password").read_text()
+        (site.shell.directory / f"{directory}.cnf").write_text(f'[client]\nuser = repl\npassword = "{password}"\n')
+
+    site.prepare("kingbus source prepare db1:3306 --candidate db2:3306")
+    set_up(site, 1)
+    site.type("kingbus candidates add db2:3306 --method dump")
+    insert(db1, 1)
+
+    write_login("cluster")
+    site.prepare(
+        "kingbus source prepare db3:3306 --standby-of node-1:3306 --standby-defaults-file cluster.cnf --to west"
+    )
+    assert "--from HOST:PORT" in site.output
+    site.type("kingbus setup node-2.example --to west\nHERE=node-2 west/install.sh")
+    in_west = "HERE=node-2; . west/env;"
+    site.type(f"{in_west} kingbus candidates add db3:3306 --from db2:3306 --source-defaults-file .my.cnf --to west")
+    assert len({server.value("SELECT @@server_id") for server in site.servers.values()}) == 3
+
+    write_login("west")
+    output = site.type("kingbus source prepare db1:3306 --standby-of node-2:3306 --standby-defaults-file west.cnf")
+    assert "only source.standby was written" in output
+    site.type("\n".join(line for line in output.splitlines() if line.startswith("    kingbus")))
+    site.type(f"{in_west} kingbus source take-over")
+    insert(db3, 2)
+    wait_until(lambda: db1.sql("SELECT a FROM shop.t ORDER BY a") == [(1,), (2,)], 120, "the row in the first cluster")

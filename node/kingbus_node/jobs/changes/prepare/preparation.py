@@ -236,7 +236,8 @@ class _Preparation:
     def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
         # There is no sign: the cluster's account does not read from the source, and the user has named no node.
-        if not self._is_running and client.url == DEFAULT_URL:
+        is_known_to_run = self._request.only_candidates
+        if not (self._is_running or is_known_to_run) and client.url == DEFAULT_URL:
             return
         try:
             cluster = read_running_cluster(client)
@@ -246,7 +247,7 @@ class _Preparation:
                     "prepared"
                 )
         except (OperationError, AdminError) as error:
-            if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
+            if is_known_to_run or (isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED):
                 raise
             # A missing or unrelated answer matters only if this cluster is known to read from the source.
             self._no_answer = Message(error) if self._is_running else ""
@@ -421,7 +422,7 @@ class _Preparation:
                 is_listed = server.address in listed or self._reads_cluster(server)
                 if not self._is_standby:
                     refuse_unrelated(server, self._source, is_listed=is_listed)
-                elif not is_listed:
+                elif not is_listed and not self._points_at_nodes(server):
                     standby.refuse_used(server)
 
     def _is_replaced(self, server: ServerPlan) -> bool:
@@ -435,6 +436,11 @@ class _Preparation:
         view = self._cluster.view
         names = [channel.source.name for channel in server.channels]
         return names == [view.name_for(server.dialect)] and server.identity.server_id in view.replicas.values()
+
+    def _points_at_nodes(self, server: ServerPlan) -> bool:
+        """Return whether the server's only channel has a node's address, even if it is not connected now."""
+        nodes = () if self._cluster is None else self._cluster.view.nodes
+        return len(server.channels) == 1 and server.channels[0].address in nodes
 
     def _warn_of_earlier_nodes(self, *, had_failover: bool) -> None:
         """Warn that the nodes may not know ``source.failover.rejoin``: if the user asks for it, or failover starts
