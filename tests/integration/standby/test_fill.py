@@ -195,7 +195,8 @@ def test_fill_adds_the_accounts_of_the_source_and_keeps_its_own(pool, tmp_path, 
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
-def test_second_server_is_a_copy_of_the_first(pool, tmp_path, release):
+def test_second_server_is_a_copy_of_the_first(pool, tmp_path, monkeypatch, release):
+    monkeypatch.setenv("MYSQLD_PARENT_PID", str(os.getpid()))  # so a clone counts on its supervisor for the restart
     source = set_up_source(pool.server(release))
     source.sql(f"CREATE USER {DBA}@'127.0.0.%' IDENTIFIED BY 'theirs'")
     standby = Standby.of(source.port, pool, release, tmp_path, servers=2, options={"performance-schema": "ON"})

@@ -136,7 +136,8 @@ def test_nodes_neither_restart_nor_get_the_login():
 def test_job_has_the_programs_options_and_mounts_their_files(operator):
     (container,) = operator.plan("db2").start.manifest["spec"]["template"]["spec"]["containers"]
     options = dict(word.split("=") for word in container["args"][:-2])
-    assert set(options) == {name for one in main.params for name in one.opts} - {"server", "--node"}
+    others = {"server", "--node", "--from", "--from-login"}  # only a standby has the last two
+    assert set(options) == {name for one in main.params for name in one.opts} - others
     variable = next(one.envvar for one in main.params if one.name == "node")
     assert container["env"] == [{"name": variable, "value": "orders-replicas.default.svc:3306"}]
     mounts = tuple(f"{one['mountPath']}/" for one in container["volumeMounts"])
