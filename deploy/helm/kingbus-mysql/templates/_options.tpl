@@ -8,6 +8,8 @@ replica_parallel_workers = 32
 # Without this, a restarted replica can skip cascades: docs/reference/prepare.md#cascades-after-a-restart
 init_replica = "DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')) AND EXISTS (SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'), (SELECT COUNT(*) FROM information_schema.INNODB_TABLES), 0)"
 mysqlx = OFF
+# Accounts from MySQL 8.0 or a provider often use this plugin, and replicating one would stop an applier without it.
+loose_mysql_native_password = ON
 # Only whole files can be purged, and two of them may exceed the size that a server keeps.
 max_binlog_size = {{ div (include "mysql.mebibytes" .Values.storage.size) 40 | min 256 | max 1 }}M
 {{- if not (or (hasKey $options "innodb_buffer_pool_size") (eq (get $options "innodb_dedicated_server") "on")) }}
