@@ -201,7 +201,8 @@ def is_taken_over(seen: Observation, endpoint: Address, upstream: Upstream) -> b
     """Return whether an administrator has pointed a server elsewhere, or has stopped its replication."""
     if upstream.is_damaged:  # a crash has stopped it, and may have cut its address short
         return False
-    is_stopped = upstream.receiver is Receiver.STOPPED and not upstream.lasting_problem
+    is_refused = bool(upstream.error) and str(endpoint) in seen.metadata.unrewound.servers  # by the reset log
+    is_stopped = upstream.receiver is Receiver.STOPPED and not (upstream.lasting_problem or is_refused)
     is_stopped_by_hand = is_stopped and str(endpoint) not in seen.metadata.repointing
     return is_stopped_by_hand or upstream.channels > 1 or not seen.points_here(endpoint, upstream)
 
