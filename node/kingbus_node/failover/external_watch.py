@@ -187,7 +187,7 @@ class ExternalWatch:
         """Return whether the old source has committed more than heartbeats. Those that were read once are skipped, as
         it may have purged them by now.
         """
-        since = common if self._harmless is None else common | self._harmless
+        since = common if self._harmless is None else common.union(self._harmless)
         try:
             with connect_external(self._topology, endpoint) as connection:
                 return has_commits_after(connection, since)

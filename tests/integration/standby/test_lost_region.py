@@ -250,7 +250,8 @@ def test_region_that_returns_after_a_purge_is_told_to_rebuild(pool, tmp_path):
     insert(regions.new, [20], "west")
     newest = regions.new.binary_logs()[-1]
     west.wait(lambda found: found.source.file == newest, "the new binlog")
-    west.run("binlogs", "purge", "--to", newest, "--yes")
+    served = json.loads(west.run("binlogs", "list", "-o", "json").stdout)
+    west.run("binlogs", "purge", "--to", served[-1]["name"], "--yes")
 
     assert "--rebuild --from HOST:PORT" in east.run("source", "hand-over", "--accept-loss").stdout
 

@@ -17,7 +17,7 @@ from kingbus_node.store.metadata import Metadata
 
 @pytest.mark.parametrize(("released_term", "manages"), [(7, False), (6, True)])
 def test_next_leader_manages_the_source_only_if_it_is_not_released(released_term, manages):
-    topology = SimpleNamespace(is_managed=True, metadata=Metadata(), source=lambda: "db1:3306")
+    topology = SimpleNamespace(is_managed=True, is_standby=False, metadata=Metadata(), source=lambda: "db1:3306")
     worked = threading.Event()
 
     def work(term):
