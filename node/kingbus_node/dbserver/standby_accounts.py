@@ -9,9 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kingbus_node.dbserver.facts.credentials import Credentials, read_credentials
-from kingbus_node.dbserver.queries import Queries
-
 STANDBY_HOST: Final = "_%"
 """Matches every client, as '%' does, and takes precedence over it at a login."""
 
@@ -19,10 +16,3 @@ STANDBY_HOST: Final = "_%"
 def own_hosts(hosts: Sequence[str]) -> list[str]:
     """Return those host parts of one user's accounts that may be the cluster's."""
     return [STANDBY_HOST] if STANDBY_HOST in hosts else list(hosts)
-
-
-def read_own_credentials(server: Queries, user: str) -> list[Credentials]:
-    """Return those of a user's accounts that may be the cluster's. Raises ServerError."""
-    accounts = read_credentials(server, user)
-    hosts = own_hosts([account.host for account in accounts])
-    return [account for account in accounts if account.host in hosts]

@@ -164,7 +164,7 @@ def test_routine_commands_leave_the_external_source_alone(site: Site, pool, new_
 
     # A change through the binlog would hit the accounts of a cluster that is a standby of this one.
     copied, executed = accounts(db1), json.loads(site.type("kingbus status -o json"))["gtid"]["executed"]
-    site.type("kingbus passwords rotate --all")
+    site.type("kingbus passwords rotate kingbus kingbus_admin")
     site.wait_protected("kingbus source primary", 1)
     assert (accounts(db1), json.loads(site.type("kingbus status -o json"))["gtid"]["executed"]) == (copied, executed)
 

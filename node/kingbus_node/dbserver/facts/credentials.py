@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.password_hashes import StoredPassword
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.standby_accounts import own_hosts
 from kingbus_node.wire.auth import Plugin
 
 
@@ -57,6 +58,13 @@ def read_credentials(server: Queries, user: str) -> list[Credentials]:
         passwords = (StoredPassword(plugin or Plugin.NATIVE, bytes.fromhex(one)) for one in hashes if one is not None)
         found.append(Credentials(user, str(host), alternatives.get(host) or tuple(passwords), admits_here == "1"))
     return found
+
+
+def read_own_credentials(server: Queries, user: str) -> list[Credentials]:
+    """Return those of a user's accounts that may be the cluster's. Raises ServerError."""
+    accounts = read_credentials(server, user)
+    hosts = own_hosts([account.host for account in accounts])
+    return [account for account in accounts if account.host in hosts]
 
 
 def _alternatives(attributes: str) -> Iterator[StoredPassword]:

@@ -9,11 +9,11 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.access import read_access
 from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.credentials import read_own_credentials
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
-from kingbus_node.dbserver.standby_accounts import read_own_credentials
 from kingbus_node.jobs.changes.prepare import failover_off
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.copies.cluster import ClusterView

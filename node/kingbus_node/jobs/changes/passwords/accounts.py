@@ -30,8 +30,8 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.facts.channels import LOGIN_ERRORS
-from kingbus_node.dbserver.facts.credentials import Credentials
-from kingbus_node.dbserver.standby_accounts import STANDBY_HOST, read_own_credentials
+from kingbus_node.dbserver.facts.credentials import Credentials, read_own_credentials
+from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare.account_log import LOGGED, UNLOGGED, AccountLog
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
