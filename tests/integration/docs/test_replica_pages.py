@@ -54,7 +54,8 @@ def test_reader_pages(pool: Pool) -> None:
     with closing(ManualShop(pool, Flavor.MARIADB)) as shop:
         reader, node = shop.reader, shop.node
         region = "docs/tasks/replicate-to-another-region.md"
-        settings = yaml.safe_load(*blocks(region, RUN, "yaml"))
+        section = "### A cluster that only serves readers"
+        settings = yaml.safe_load(*blocks(region, section, "yaml"))
         settings["source"] |= {
             "endpoints": [f"127.0.0.1:{node.port}"],
             "password_file": str(node.directory / "cluster/repl.password"),
@@ -63,7 +64,7 @@ def test_reader_pages(pool: Pool) -> None:
         shop.order("tea")
         wait_until(lambda: downstream.executed_gtids() == executed_gtids(shop.source), 60, "the order downstream")
         reader.preamble += f"export KINGBUS_ADMIN=http://127.0.0.1:{downstream.admin_port}\n"
-        reader.watch(region, CHECK, until="^State +connected")
+        reader.watch(region, section, until="^State +connected")
 
 
 def test_gtid_pages(pool: Pool) -> None:
