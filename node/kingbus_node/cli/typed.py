@@ -109,7 +109,7 @@ def _excluded_options(words: Sequence[str], typed: Sequence[str]) -> set[str]:
     match words:
         case ["source", "rejoin", *options] if "--rebuild" not in options:
             return {"--config", "--archive"} if "--rewind" in options else {"--config", "--archive", "--defaults-file"}
-        case ["source", "rejoin", *options] | ["replicas", "add", *options] if "--from" in options:
+        case ["source", "rejoin", *options] | ["replicas" | "candidates", "add", *options] if "--from" in options:
             return {"--archive"}
         case ["restore", *options] if "--into" not in options:
             return {"--defaults-file"}

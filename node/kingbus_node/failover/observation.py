@@ -310,8 +310,9 @@ class Observation:
             return None
         if status.upstream is None or status.unfinished:  # it has yet to be filled, which compares it
             return None
-        options = against_options(self.state)
-        command = suggest("replicas verify" if options else "candidates verify", endpoint, *options)
+        command = suggest("candidates verify", endpoint)
+        if options := against_options(self.state):
+            command = suggest("replicas verify", endpoint, *options)
         return Message(f"has not been compared with {self.source}: run ", command)
 
     def awaits_xa(self, endpoint: Address) -> bool:

@@ -1,4 +1,5 @@
 """Two clusters that change roles."""
+
 from __future__ import annotations
 
 import pytest

@@ -36,6 +36,7 @@ class FakeView:
     gtid_mode: str = "ON"
     source_variables: SourceVariables | None = None
     clusters: str = CLUSTER_UUID
+    role: str = '{"role": "primary"}'
     tls_required: bool = False
     max_connections: int = 1000
     compression_algorithms: tuple[str, ...] = ("zlib", "zstd", "uncompressed")
