@@ -15,6 +15,7 @@ from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.walk import LoggedEvent, walk_events
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import short_dump
+from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.channels import read_running_sources
@@ -25,6 +26,7 @@ from kingbus_node.dbserver.facts.variables import read_variable, read_variables
 from kingbus_node.dbserver.provider_objects import is_provider_object
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole
+from kingbus_node.util.addresses import Address
 
 _DUMP_TIMEOUT: Final = 5.0
 _TRANSACTION_BOUNDS: Final = (b"BEGIN", b"COMMIT")
@@ -109,3 +111,18 @@ def _is_harmless(event: LoggedEvent) -> bool:
 
 def _is_providers(name: TableName) -> bool:
     return name.database is not None and name.table is not None and is_provider_object(name.database, name.table)
+
+
+def way_back_statements(dialect: Dialect, node: Address, user: str, *, tls: bool) -> str:
+    """Return the SQL with which its own administrator makes an old source a replica of the cluster."""
+    if dialect.is_mariadb:
+        return (
+            f"SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; CHANGE MASTER TO MASTER_HOST = {quote(node.host)}, "
+            f"MASTER_PORT = {node.port}, MASTER_USER = {quote(user)}, MASTER_PASSWORD = 'PASSWORD', "
+            f"MASTER_SSL = {int(tls)}, MASTER_USE_GTID = slave_pos; START SLAVE;"
+        )
+    return (
+        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {quote(node.host)}, SOURCE_PORT = {node.port}, "
+        f"SOURCE_USER = {quote(user)}, SOURCE_PASSWORD = 'PASSWORD', SOURCE_SSL = {int(tls)}, "
+        "GET_SOURCE_PUBLIC_KEY = 1, SOURCE_AUTO_POSITION = 1; START REPLICA;"
+    )

@@ -310,9 +310,7 @@ class Observation:
             return None
         if status.upstream is None or status.unfinished:  # it has yet to be filled, which compares it
             return None
-        command = suggest("candidates verify", endpoint)
-        if options := against_options(self.state):
-            command = suggest("replicas verify", endpoint, *options)
+        command = suggest("replicas verify", endpoint, *against_options(self.state))
         return Message(f"has not been compared with {self.source}: run ", command)
 
     def awaits_xa(self, endpoint: Address) -> bool:

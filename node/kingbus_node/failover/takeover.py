@@ -14,8 +14,9 @@ from kingbus_node.api.failover import PromotionResult, Step
 from kingbus_node.api.standby import HandOverResult, Takeover, TakeoverResult
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
+from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer, way_back_statements
 from kingbus_node.failover.external_watch import first_external, poll_external
 from kingbus_node.failover.lost_region import (
     discard_advice,
@@ -56,6 +57,7 @@ from kingbus_node.util.waiting import wait_until
 logger = logging.getLogger(__name__)
 
 _PAGE: Final = "docs/tasks/move-a-database.md"
+_WAY_BACK_USER: Final = "way_back"
 _RETRY_AFTER: Final = 5.0
 """Seconds between two attempts of ``source.standby.take_over``, each of which pauses the reader for a moment."""
 _APPLY_TIMEOUT: Final = 10.0
@@ -313,21 +315,12 @@ def _next_steps(seen: Observation, takeover: Takeover, found: External | None) -
     yield f"Make {former} read-only in its own configuration too, or a restart opens it again."
     yield Message(
         f"To be able to go back, make {former} a replica of this cluster. Create a user with ",
-        suggest("users add", "way_back"),
+        suggest("users add", _WAY_BACK_USER),
         f", and run there, with that user's password: {_replication_statements(seen)}",
     )
 
 
 def _replication_statements(seen: Observation) -> str:
     node = next((at for at, is_up in sorted(seen.nodes.items(), key=str) if is_up), Address("NODE", 3306))
-    if seen.metadata.source.flavor == "mariadb":
-        return (
-            f"SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; CHANGE MASTER TO MASTER_HOST = '{node.host}', "
-            f"MASTER_PORT = {node.port}, MASTER_USER = 'way_back', MASTER_PASSWORD = 'PASSWORD', "
-            "MASTER_USE_GTID = slave_pos; START SLAVE;"
-        )
-    return (
-        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{node.host}', SOURCE_PORT = {node.port}, "
-        "SOURCE_USER = 'way_back', SOURCE_PASSWORD = 'PASSWORD', SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; "
-        "START REPLICA;"
-    )
+    dialect = Dialect.of(seen.metadata.source.version)
+    return way_back_statements(dialect, node, _WAY_BACK_USER, tls=seen.config.serve.tls.cert is not None)

@@ -411,6 +411,12 @@ def test_new_cluster_is_as_strict_about_tls_as_the_option_file(pool, release):
         assert files() == before
         Path("cluster/kingbus.yaml").unlink()
 
+    prepared("VERIFY_CA", "--kubernetes orders")
+    manifest = Path("cluster/kubernetes/binlogcluster.yaml")
+    assert yaml.safe_load(manifest.read_text())["spec"]["source"].get("getPublicKey", False) == (release == MYSQL)
+    for path in (Path("cluster/kingbus.yaml"), *manifest.parent.iterdir()):
+        path.unlink()
+
     source.sql("FLUSH LOCAL PRIVILEGES")  # MySQL then asks for the password itself, as after a restart
     prepared("VERIFY_IDENTITY", "--kubernetes orders")
     forward = Address("127.0.0.2", pool.proxy(source.port, "127.0.0.2").port)  # which the certificate does not name

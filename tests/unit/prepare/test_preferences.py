@@ -80,6 +80,7 @@ def test_check_warns_of_a_server_that_is_not_managed(files):
 @pytest.mark.parametrize(("reads_only", "refusal"), [(False, "the release on b knows no"), (True, "never promoted")])
 def test_preferences_are_refused_before_any_change(files, reads_only, refusal):
     context = MagicMock()
+    context.client.status.return_value.is_standby = False
     deployment = context.cluster.change.return_value.__enter__.return_value
     deployment.files = files
     deployment.clients.return_value = {

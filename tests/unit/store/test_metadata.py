@@ -77,6 +77,14 @@ STORED: list[tuple[str, str, Json]] = [
         {A: {"state": "failed", "promotion": 1, "time": 9, "reason": "r", "advice": "", "failures": 2}},
     ),
     ("read_route", "read_route", {"term": 7, "servers": {B: ["uuid:b", 1000, "192.0.2.2"]}}),
+    ("uncopied_accounts", "uncopied_accounts", ["app@% (anonymous)"]),
+    (
+        "takeover",
+        "takeover",
+        {"time": 9, "former": A, "to": B, "log_end": "0-1-5"}
+        | {"confirmed": True, "from_cluster": False, "late_gtids": "0-1-6"},
+    ),
+    ("unrewound", "unrewound", [3, [A, B], [B]]),
     ("released_term", "released_term", 7),
     ("cut_off_nodes", "cut_off_nodes", ["n1:7401"]),
     ("probation", "probation", [1, 60]),

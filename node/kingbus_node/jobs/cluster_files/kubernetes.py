@@ -143,6 +143,8 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
         source["tls"] = {"mode": _TLS_MODES.get(settings.tls.mode, settings.tls.mode.capitalize())}
         if settings.tls.ca is not None:
             source["tls"]["secretRef"] = _ca_reference(name)
+    if settings.get_public_key:
+        source["getPublicKey"] = True
     return {
         "apiVersion": "kingbus.io/v1alpha1",
         "kind": "BinlogCluster",
