@@ -38,6 +38,7 @@ def count_commands(action: Callable[[], T]) -> tuple[T, int]:
 
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
+@pytest.mark.long(but="mariadb*")
 def test_batches_save_round_trips_and_change_no_result(pool: Pool, tmp_path: Path, release: str) -> None:
     server = pool.server(release)
     server.sql(*accounts(server.binaries))
