@@ -255,7 +255,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "obstacles": "Why it is not ready.",
         "next_source": "The server that would be promoted; null if none can be.",
         "lag_seconds": "How far that server, or else the log, is at least behind the source; null if that is unknown.",
-        "uncopied_accounts": "The source's accounts that cannot log in to the cluster's servers, each with the reason.",
+        "uncopied_accounts": "The source's accounts that are missing or different on the cluster's servers, and why.",
         "take_over_requested": "`source.standby.take_over` is set on the leader.",
         "waiting_for": "Why the source's writes are not known to have ended; empty if they have.",
         "errant_gtids": "After a hand-over, the log's transactions that the other cluster has taken over without.",

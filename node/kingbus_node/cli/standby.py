@@ -125,7 +125,7 @@ def standby_rows(standby: Standby | None) -> dict[str, Text]:
         rows["Can take over"] = f"yes, with {text(standby.next_source)}"
     if standby.take_over_requested and standby.waiting_for:
         rows["Takeover waits"] = standby.waiting_for
-    return rows | numbered("Account not copied", standby.uncopied_accounts)
+    return rows | numbered("Account differs", standby.uncopied_accounts)
 
 
 def takeover_rows(takeover: Takeover | None) -> dict[str, str]:

@@ -85,6 +85,14 @@ def _enabled_events(server: Queries) -> frozenset[str]:
     return frozenset()
 
 
+def count_open_writes(server: Queries) -> int:
+    """Return how many sessions have changed rows and not committed yet; 0 if the account lacks PROCESS."""
+    with contextlib.suppress(QueryError, Refused):
+        condition = "trx_rows_modified > 0 AND trx_mysql_thread_id <> 0"
+        return int(server.required_value(f"SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE {condition}"))
+    return 0
+
+
 def has_commits_after(connection: ServerConnection, gtids: ExecutedSet) -> bool:
     """Return whether a server's binlog has more after `gtids` than its provider's heartbeats. This closes `connection`.
 

@@ -7,12 +7,15 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.external_source import External, has_commits_after
+from kingbus_node.dbserver.external_source import External, ExternalServer, count_open_writes, has_commits_after
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.failover.external_watch import first_external, poll_external
+from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.standby import (
     QUIET_SECONDS,
     describe_unreachable,
     event_changes,
+    has_handed_over,
     read_only_statement,
     refuses_all_writes,
     why_writes_go_on,
@@ -21,7 +24,7 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import wait_until
 
@@ -45,11 +48,12 @@ class EndOfWrites:
         try:
             with first_external(topology) as connection:
                 found = poll_external(connection)
+                why = why_still_writing(topology.observe(), connection, found, request.application_stopped)
         except ServerError as error:
             _refuse_unless_lost(topology, request, error)
             return None
         seen = topology.observe()
-        if why := why_writes_go_on(seen, found, application_stopped=request.application_stopped):
+        if why:
             raise CommandRejected(why)
         topology.record(leader_term, event_changes(seen, found))
         is_unchanged = watched.found is not None and watched.found.gtids == found.gtids
@@ -78,10 +82,13 @@ class EndOfWrites:
         try:
             with first_external(topology) as connection:
                 now = poll_external(connection)
-                if why := why_writes_go_on(seen, now, application_stopped=self.request.application_stopped):
+                if why := why_still_writing(seen, connection, now, self.request.application_stopped):
                     raise CommandRejected(why)
                 before = self.found.gtids.executed
-                has_written = now.gtids.executed != before and has_commits_after(connection, before)
+                if has_handed_over(seen):  # it may still be applying the log
+                    has_written = seen.errant_among(now.gtids) != seen.errant_among(self.found.gtids)
+                else:
+                    has_written = now.gtids.executed != before and has_commits_after(connection, before)
         except ServerError as error:
             if self.request.accept_loss:
                 return False
@@ -94,6 +101,19 @@ class EndOfWrites:
                 f"run {read_only_statement(seen)} there. Then try again",
             )
         return not seen.errant_among(self.found.gtids)
+
+
+def why_still_writing(seen: Observation, server: Queries, found: External, application_stopped: bool) -> Text:
+    """Return `why_writes_go_on`, or else that a transaction is open which ``read_only`` may let commit."""
+    if why := why_writes_go_on(seen, found, application_stopped=application_stopped):
+        return why
+    may_commit = isinstance(found, ExternalServer) and not found.refuses_administrators and not has_handed_over(seen)
+    if may_commit and (count := count_open_writes(server)):
+        return (
+            f"{seen.source} still takes writes: it has open transactions ({count}). Let them end, or KILL the sessions "
+            "that information_schema.INNODB_TRX lists"
+        )
+    return ""
 
 
 def _refuse_unless_lost(topology: Topology, request: Promotion, error: ServerError) -> None:

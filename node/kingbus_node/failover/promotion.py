@@ -232,7 +232,9 @@ class PromotionRunner:
         """Record the takeover, which counts once the switch has ended the standby. Call it while the reader pauses."""
         is_confirmed = end_of_writes is not None and end_of_writes.confirm()
         state = self._topology.state
-        from_cluster = bool(state.metadata.source.clusters) or has_own_source_in_log(state.metadata)
+        from_cluster = bool(state.metadata.source.clusters)
+        if has_own_source_in_log(state.metadata):  # nothing was read since the hand-over, so go by the last takeover
+            from_cluster = state.metadata.takeover is None or state.metadata.takeover.from_cluster
         log_end = str(state.executed or "")
         takeover = Takeover(int(runtime.time()), request.former, request.to, log_end, is_confirmed, from_cluster)
         self._topology.record(leader_term, Metadata.takeover.to(takeover))

@@ -26,7 +26,7 @@ from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import why_no_failover
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.store.cluster_role import Role
+from kingbus_node.store.cluster_role import Role, has_own_source_in_log
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -48,7 +48,7 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             return ""
         if found.role.role is not Role.HANDED_OVER and not application_stopped:
             return f"the cluster at {source} still takes writes: run {HAND_OVER_THERE} in that cluster first"
-    elif found.is_replica and not application_stopped:
+    elif found.is_replica and not application_stopped and not has_handed_over(seen):
         return (
             f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
             "add --application-stopped"
@@ -58,9 +58,18 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             f"{source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
             "If you have stopped every client instead, add --application-stopped"
         )
-    if found.identity.key != source_identity(seen.state):
+    if found.identity.key != source_identity(seen.state) and not (
+        has_handed_over(seen) and isinstance(found, ExternalServer)
+    ):
         return f"the server that answers at {source} is not the one that the cluster has last read from: try again"
     return ""
+
+
+def has_handed_over(seen: Observation) -> bool:
+    """Return whether the standby has read nothing since its own source was fenced. It may then take that source back,
+    although the other side is its replica.
+    """
+    return seen.is_standby and has_own_source_in_log(seen.metadata)
 
 
 def read_only_statement(seen: Observation) -> str:
@@ -170,21 +179,26 @@ def event_changes(seen: Observation, found: External) -> Changes:
 
 
 def _copied_events(seen: Observation) -> set[str]:
-    """Return the events on the cluster's own servers, where all of them are disabled."""
+    """Return the events that are disabled on one of the cluster's own servers, as all are on a replica."""
     polled = (poll.status for poll in seen.polls.values() if poll.status is not None)
     return {name for status in polled for name in status.disabled_events or ()}
 
 
-def starting_events(seen: Observation) -> list[str]:
+def _resting_events(seen: Observation, target: Address | None) -> set[str]:
+    """Return the events that a takeover leaves disabled. On a former source, those that ran there are still enabled."""
+    status = None if target is None else seen.poll(target).status
+    disabled = _copied_events(seen) if status is None else {*(status.disabled_events or ())}
+    return disabled & {*seen.metadata.disabled_events}
+
+
+def starting_events(seen: Observation, target: Address | None) -> list[str]:
     """Return the scheduled events that would begin to run after a takeover."""
-    if not seen.metadata.event_scheduler:
-        return []
-    return sorted(_copied_events(seen) - {*seen.metadata.disabled_events})
+    return sorted(_copied_events(seen) - _resting_events(seen, target)) if seen.metadata.event_scheduler else []
 
 
-def takeover_warnings(seen: Observation) -> Iterator[Text]:
+def takeover_warnings(seen: Observation, target: Address | None) -> Iterator[Text]:
     """Yield what an application may miss on the new source."""
     if accounts := seen.metadata.uncopied_accounts:
-        yield f"these accounts of {seen.source} cannot log in to the new source as before: {list_some(accounts)}"
-    if disabled := seen.metadata.disabled_events:
+        yield f"these accounts of {seen.source} are missing or different on the new source: {list_some(accounts)}"
+    if disabled := sorted(_resting_events(seen, target)):
         yield f"these events stay disabled, as they are disabled or not visible on {seen.source}: {list_some(disabled)}"

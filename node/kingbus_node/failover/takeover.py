@@ -16,7 +16,10 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer, way_back_statements
+from kingbus_node.dbserver.session_defaults import differing_session_defaults, read_session_defaults
+from kingbus_node.failover.end_of_writes import why_still_writing
 from kingbus_node.failover.external_watch import first_external, poll_external
 from kingbus_node.failover.lost_region import (
     discard_advice,
@@ -39,7 +42,6 @@ from kingbus_node.failover.standby import (
     standby_status,
     starting_events,
     takeover_warnings,
-    why_writes_go_on,
 )
 from kingbus_node.failover.steps import TAKEOVER_STAGES
 from kingbus_node.failover.topology import Topology
@@ -52,7 +54,7 @@ from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
-from kingbus_node.util.waiting import wait_until
+from kingbus_node.util.waiting import polling, wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +64,7 @@ _RETRY_AFTER: Final = 5.0
 """Seconds between two attempts of ``source.standby.take_over``, each of which pauses the reader for a moment."""
 _APPLY_TIMEOUT: Final = 10.0
 _POLL_INTERVAL: Final = 0.05
+_EXTERNAL_POLL_INTERVAL: Final = 0.5
 
 RunPromotion = Callable[[Promotion], PromotionResult]
 """Requests a promotion, or joins the running one if that has its number, and waits for the result."""
@@ -98,8 +101,6 @@ class RoleChanges:
         wanted = None if to is None else self._topology.resolve(to)
         if dry_run:
             return self._dry_run(seen, wanted, accept_loss=accept_loss, application_stopped=application_stopped)
-        events = starting_events(seen)
-        warnings = [*takeover_warnings(seen)]
         # With --accept-loss, a new request replaces one that waits in vain.
         if running is None or (seen.is_standby and accept_loss and not running.accept_loss):
             target = choose_target(seen, wanted, accept_loss=accept_loss)
@@ -107,8 +108,13 @@ class RoleChanges:
                 0, str(target), str(seen.source), accept_loss, is_takeover=True, application_stopped=application_stopped
             )
         found = seen.external.found
+        target = Address.parse(running.to)
+        events = starting_events(seen, target)
+        warnings = [*takeover_warnings(seen, target)]
         result = self._run_promotion(running)
         seen = self._topology.observe()
+        if found is not None:  # only now, because the application was waiting
+            warnings += self._differing_defaults(target)
         takeover = seen.metadata.takeover
         if takeover is None:
             raise CommandRejected("the cluster has handed over again", advice=Message("See ", suggest("status")))
@@ -134,10 +140,15 @@ class RoleChanges:
             steps = [stage.step(seen.source, target) for stage in TAKEOVER_STAGES]
         except CommandRejected as error:
             obstacles.append(Message(error))
-        warnings = [*takeover_warnings(seen)]
+        warnings = [*takeover_warnings(seen, target)]
         try:
-            if why := why_writes_go_on(seen, self._ask_external(), application_stopped=application_stopped):
-                obstacles.append(why)
+            with first_external(self._topology) as connection:
+                found = poll_external(connection)
+                if why := why_still_writing(seen, connection, found, application_stopped):
+                    obstacles.append(why)
+            if isinstance(found, ExternalServer) and found.is_read_only and not found.refuses_administrators:
+                warnings.append(f"administrators can still write on {seen.source}, and so can their scheduled events")
+            warnings += [] if target is None else self._differing_defaults(target)
         except ServerError as error:
             if accept_loss:
                 warnings.append(f"{seen.source} cannot be reached, so its commits after the log's end would be lost")
@@ -149,9 +160,23 @@ class RoleChanges:
             steps,
             obstacles,
             warnings,
-            starting_events(seen),
+            starting_events(seen, target),
             str(seen.state.executed or ""),
         )
+
+    def _differing_defaults(self, target: Address) -> list[Text]:
+        """Return a warning if an application's statements would behave differently on `target`."""
+        try:
+            with first_external(self._topology) as connection, self._topology.connect(target) as server:
+                old, new = read_session_defaults(connection), read_session_defaults(server.queries)
+        except ServerError as error:
+            return [f"could not compare the settings of {target} with the old source's: {error}"]
+        changes = [f"{name} ({old[name]!r} there)" for name in differing_session_defaults(old, new)]
+        if not changes:
+            return []
+        return [
+            f"applications will behave differently, as {target} differs from the old source in {', '.join(changes)}"
+        ]
 
     def _ask_external(self) -> External:
         with first_external(self._topology) as connection:
@@ -219,6 +244,9 @@ class RoleChanges:
             advice = "Nothing was changed. Check source.standby"
             raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
         warnings = [*_check_successor(self._topology.observe(), to, found)]
+        if isinstance(found, ExternalServer):
+            self._refuse_lagging(to)
+            warnings += self._events_to_enable(seen.source, to)
         # Commits that miss the log can no longer reach a cluster that has taken over, so they must not delay the fence.
         is_late = has_taken_over(seen, found)
         if is_late and not accept_loss:
@@ -227,6 +255,23 @@ class RoleChanges:
             request = Promotion(0, str(to), str(seen.source), accept_loss=is_late, is_hand_over=True)
             warnings = [*self._run_promotion(running or request).warnings, *warnings]
         return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings), found
+
+    def _refuse_lagging(self, to: Address) -> None:
+        """Raise CommandRejected unless a plain server applies the log. Nothing checks that before it is opened."""
+        executed = self._topology.state.executed
+        missing = ""
+        for _ in polling(_APPLY_TIMEOUT, _EXTERNAL_POLL_INTERVAL):
+            if not (missing := str(compare(self._ask_external().gtids, executed).unapplied())):
+                return
+        advice = "Let it catch up, or see why its replication has stopped. Nothing was changed"
+        raise CommandRejected(f"{to} is too far behind for a hand-over", cause=f"it lacks {missing}", advice=advice)
+
+    def _events_to_enable(self, source: Address, to: Address) -> list[Text]:
+        """Return the advice for the source's scheduled events, which replication has disabled on a plain server."""
+        with self._topology.connect(source) as server:
+            events = list_events(server.queries, "STATUS = 'ENABLED'")
+        statements = " ".join(f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE;" for event in events)
+        return [f"once {to} is writable, start the scheduled events there: {statements}"] if events else []
 
     def _discard(self, leader_term: LeaderTerm, result: HandOverResult) -> HandOverResult:
         """Reset the log, so that it continues from the last transactions that the other cluster has too."""
@@ -288,6 +333,8 @@ def _check_successor(seen: Observation, to: Address, found: External) -> Iterato
     if isinstance(found, ExternalServer):
         if not found.is_replica:
             raise CommandRejected(f"{to} is not replicating", advice=f"Make it a replica of this cluster: see {_PAGE}")
+        if errant := seen.errant_among(found.gtids):
+            yield f"{to} has transactions that this cluster lacks, and its servers will get them: {errant}"
         yield f"no server takes writes until you have let {to} catch up, reset its replication, and made it writable"
     elif found.role.role is Role.STANDBY and seen.metadata.cluster_uuid in found.chain:
         yield f"no server takes writes until you run {TAKE_OVER_THERE} in the cluster at {to}"

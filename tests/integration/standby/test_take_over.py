@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import closing
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
@@ -15,11 +16,11 @@ from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
-TAKE_OVER = "/v1/source/take-over"
+TAKE_OVER, HAND_OVER = "/v1/source/take-over", "/v1/source/hand-over"
 WRITER = "writer"
 
 
@@ -198,3 +199,56 @@ def test_takeover_survives_the_loss_of_the_leader(pool, step, tmp_path):
     wait_until(take_over, 90, "the repeated command", interval=0.5, found=lambda: site.run("status").stdout)
     site.wait_protected()
     assert ledger.lost_commits(site.source()) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+def test_way_back_needs_a_working_replica_and_can_be_undone(pool, release, tmp_path):
+    old = start_old_source(pool, release)
+    old.sql("SET sql_log_bin = 0", f"GRANT PROCESS ON *.* TO {REPLICATION_USER}", "SET GLOBAL time_zone = '+08:00'")
+    site = start_standby(pool, release, tmp_path, old, servers=1)
+    (new,) = site.servers
+    site.replay_log()
+    site.wait_ready()
+
+    with closing(old.connect()) as administrator:
+        administrator.query("BEGIN")
+        administrator.query("INSERT INTO ledger.notes VALUES ()")
+        old.sql("SET GLOBAL read_only = ON")
+        with pytest.raises(CommandRefused, match="open transactions"):
+            site.post(TAKE_OVER)
+        administrator.query("COMMIT")
+    # The server keeps its list of transactions for a moment.
+    wait_until(lambda: not site.post(TAKE_OVER, {"dry_run": True})["obstacles"], 60, "no obstacle", interval=0.5)
+    assert any("time_zone ('+08:00'" in warning for warning in site.post(TAKE_OVER, {"dry_run": True})["warnings"])
+    site.post(TAKE_OVER)
+
+    if old.flavor is Flavor.MARIADB:
+        old.sql("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+    replicate(old, Upstream(site.node.port))
+    wait_caught_up(new, old)
+    old.sql("STOP REPLICA SQL_THREAD")
+    new.sql("INSERT INTO ledger.notes VALUES ()")
+    with pytest.raises(CommandRefused, match=r"too far behind|is not replicating"):
+        site.post(HAND_OVER)
+    assert site.source() is new
+
+    old.sql("START REPLICA SQL_THREAD")
+    site.post(HAND_OVER)
+    assert site.source() is None
+    is_mariadb = old.flavor is Flavor.MARIADB
+    if is_mariadb:  # it does not tell whose replica it is, so the cluster follows it at once
+        site.wait_ready()
+    site.wait(lambda status: status.standby.ready, "the fenced source to be promotable")
+    undone = site.post(TAKE_OVER, {"application_stopped": is_mariadb})
+    assert not any("nightly" in warning for warning in undone["warnings"])
+    new.sql("INSERT INTO ledger.notes VALUES ()")
+
+    (events,) = (warning for warning in site.post(HAND_OVER)["warnings"] if "ALTER" in warning)
+    wait_caught_up(new, old)
+    old.sql("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF", events.partition("there: ")[2])
+    old.sql("INSERT INTO ledger.notes VALUES ()")
+    assert old.sql("SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == [("nightly",)]
+    site.wait_ready()
+    wait_caught_up(old, new)
+    assert differences(old, new) == []

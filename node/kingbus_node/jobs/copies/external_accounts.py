@@ -145,7 +145,7 @@ def _find_unusable(session: DbaSession, rows: AccountRows) -> Iterator[tuple[Acc
         account = grants.account_of(row)
         is_own = account.host == STANDBY_HOST or account.user in BUILT_IN_USERS
         if row["priv"] == "SET_USER_ID" and session.dialect.series >= (8, 2) and not is_own:
-            yield account, "has SET_USER_ID, which SET_ANY_DEFINER has replaced"
+            yield account, "logs in, but needs SET_ANY_DEFINER in place of SET_USER_ID"
 
 
 def _lacks_plugin(plugin: str) -> str:

@@ -107,7 +107,7 @@ def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport) -
     """
     accounts = uncopied_accounts(session)
     if accounts:
-        session.observer.note(f"These accounts of the source do not work on {session.address}: {'; '.join(accounts)}.")
+        session.observer.note(f"These accounts of the source differ on {session.address}: {'; '.join(accounts)}.")
     if not cluster.manages(session.address):
         return
     # The copy of a server that was never compared proves nothing about the source.

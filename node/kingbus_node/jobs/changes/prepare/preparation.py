@@ -25,6 +25,7 @@ from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
+from kingbus_node.dbserver.session_defaults import differing_session_defaults
 from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare import (
     auto_position,
@@ -46,7 +47,6 @@ from kingbus_node.jobs.changes.prepare.members import Members
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_file_lines
-from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers, refuse_second_name
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.changes.prepare.short_waits import plan_short_waits

@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.init_connect import own_statements
+from kingbus_node.dbserver.queries import Queries
 
 _NAMES: Final = (
     *("init_connect", "time_zone", "sql_mode", "character_set_server", "collation_server", "autocommit"),
     *("transaction_isolation", "tx_isolation", "explicit_defaults_for_timestamp"),
 )
+
+
+def read_session_defaults(server: Queries) -> Mapping[str, str]:
+    """Raises ServerError."""
+    return read_variables(server, (*_NAMES, "system_time_zone"))
 
 
 def differing_session_defaults(source: Mapping[str, str], candidate: Mapping[str, str]) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
+from kingbus_node.dbserver.session_defaults import differing_session_defaults
 
 SOURCE = {"time_zone": "SYSTEM", "system_time_zone": "UTC", "sql_mode": "", "init_connect": "", "tx_isolation": "X"}
 
