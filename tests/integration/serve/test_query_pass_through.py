@@ -194,7 +194,7 @@ def test_node_keeps_its_identity_in_any_expression(chain, session):
     assert (variables["server_id"], variables["datadir"]) == ("900101", chain.source.value("SELECT @@datadir"))
     assert rows(session, "SHOW VARIABLES WHERE UPPER(variable_name) = 'SERVER_ID'") == [("server_id", "900101")]
     assert rows(session, "SHOW VARIABLES LIKE 'kingbus%'") == [
-        ("kingbus_clusters", rows(session, "SELECT @@kingbus_clusters")[0][0])
+        (name, rows(session, f"SELECT @@{name}")[0][0]) for name in ("kingbus_clusters", "kingbus_role")
     ]
 
 
