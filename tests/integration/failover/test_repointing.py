@@ -114,7 +114,7 @@ def test_switchover_takes_the_steps_of_its_dry_run_and_keeps_each_servers_settin
     assert [channel(second)[name] for name in names] == [stage.replicas.port, 2, "Yes", cipher, "Yes"]
 
 
-@pytest.mark.long(but="mysql*")
+@pytest.mark.long(but="mysql-8.4")
 def test_promotion_leaves_no_gap_in_the_new_sources_first_file(stage):
     source, candidate = roles(stage)
     write(source)

@@ -195,7 +195,7 @@ def test_candidate_with_a_flush_is_rewound_and_promoted_while_the_source_is_down
 @pytest.mark.parametrize(
     "cause", ["trial", *(pytest.param(name, marks=pytest.mark.long) for name in ("write", "leader", "file"))]
 )
-@pytest.mark.long(but="mariadb*")
+@pytest.mark.long(but="mariadb-10.11-trial")
 def test_late_refusal_leaves_replication_and_settings_as_they_were(stage, monkeypatch, cause):
     source, server = roles(stage)
     source.sql(
@@ -566,7 +566,7 @@ def test_candidate_is_refused_during_its_promotion(stage):
 
 
 @pytest.mark.parametrize("option", [pytest.param("--rewind", marks=pytest.mark.long), "--rebuild"])
-@pytest.mark.long(but="mysql*")
+@pytest.mark.long(but="mysql-8.4---rebuild")
 def test_source_is_refused_under_any_address(stage, option):
     source, _ = roles(stage)
     before = state(source)

@@ -53,7 +53,7 @@ class Pair:
         with contextlib.ExitStack() as stack:
             sessions = [DbaSession(Login(dba), address(one), job=Job.ATTACH) for one in servers or self.servers]
             plans = [ServerPlan(stack.enter_context(contextlib.closing(session))) for session in sessions]
-            change = AccountChange(plans, user, OLD, new, has_failover=False)
+            change = AccountChange(plans, user, OLD, new, has_failover=False, is_standby=False)
             change.check()
             yield change
 
@@ -158,7 +158,7 @@ def test_stopped_read_only_candidate_that_missed_a_change_gets_the_password(pair
     assert [accepts(address(pair.replica), "missed", one) for one in (b"Older-password-1", NEW)] == [False, True]
 
 
-@pytest.mark.long(but="mysql*")
+@pytest.mark.long(but="mysql-8.4")
 def test_password_policy_applies_to_the_new_password(pair: Pair):
     for server in pair.servers:
         pair.create(server, "checked", pair.plugins[0])
@@ -183,7 +183,7 @@ def test_password_policy_applies_to_the_new_password(pair: Pair):
             server.sql(UNLOGGED, *off)
 
 
-@pytest.mark.long(but="mysql*")
+@pytest.mark.long(but="mysql-8.4")
 def test_check_refuses_a_wrong_file_and_a_weak_dba(pair: Pair):
     pair.create(pair.source, "changed", pair.plugins[0], b"By-hand-1")
     with pytest.raises(OperationError) as refusal, pair.change("changed", pair.source):

@@ -317,7 +317,7 @@ def test_ddl_on_the_source_is_no_difference(shop):
     assert [result["differences"] for result in results] == [[], []]
 
 
-@pytest.mark.long(but="mariadb*")
+@pytest.mark.long(but="mariadb-10.11")
 def test_stopped_replica_is_not_compared(shop):
     keyword = replica_keyword(shop.replica)
     shop.replica.sql(f"STOP {keyword}")
