@@ -304,7 +304,8 @@ def _primary_report(primary: Primary) -> Report:
     access = "state unknown" if primary.open is None else "writable" if primary.open else "not writable"
     protected = _PROTECTED.get(primary.protected.state, primary.protected.state)
     if primary.is_standby:
-        access, protected = "only read by this cluster", "no: the cluster is a standby"
+        access = "only read by this cluster"
+        protected = "no: the cluster is a standby"
     has_priorities = any(one.priority for one in primary.candidates)
     rows = [_candidate_row(one, has_priorities=has_priorities) for one in primary.candidates]
     chosen = [one.server for one in primary.candidates if one.is_next and len(primary.candidates) > 1]

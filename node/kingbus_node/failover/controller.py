@@ -16,7 +16,7 @@ The rules:
 7. Once the source has left its address, applications are routed there only after a poll has identified it again.
 8. A candidate that was seen in a state that can skip rows is promoted only after a comparison or a rebuild (`doubts`).
    A source that may have lost rows in a crash stays fenced until it is replaced.
-9. A standby changes only its own servers, and promotes one only when it is told to take over (`standby`).
+9. A standby changes only its own servers, and promotes one only in a takeover that the user has requested (`standby`).
 """
 
 from __future__ import annotations
@@ -471,7 +471,8 @@ class FailoverController:
         # the new source may fail before it is writable
         is_named = promotion is None or promotion.to == str(self.topology.source())
         if self.topology.is_standby:
-            yield from () if promotion is not None else (self.roles.take_over_if_requested,)
+            if promotion is None:
+                yield self.roles.take_over_if_requested
         elif is_named and self.topology.config.source.failover.mode == "automatic":
             yield self._automatic.check
         if self.topology.metadata.promotion is None:  # last, because it waits for an applier to stop

@@ -6,14 +6,12 @@ from dataclasses import dataclass, field
 
 from kingbus_node.dbserver.external_source import External
 from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)
 class ExternalPoll:
-    """It has neither `found` nor `error` until the first poll has ended."""
+    """The result of the last poll. Until the first one has ended, it has neither `found` nor `error`."""
 
-    endpoint: Address | None = None  # the one that has answered
     found: External | None = None
     error: str = ""
     quiet_since: float = 0.0  # when a poll first showed the GTIDs of `found`, as `time.monotonic`

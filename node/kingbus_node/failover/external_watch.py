@@ -110,7 +110,7 @@ class ExternalWatch:
         try:
             connection = self._connect()
             found = poll_external(connection)
-            self._note(connection.endpoint, found, started)
+            self._note(found, started)
             if is_standby:
                 self._record_events(leader_term, found)
             else:
@@ -139,13 +139,13 @@ class ExternalWatch:
         self._session.close()
         self._connection = None
 
-    def _note(self, endpoint: Address, found: External, started: float) -> None:
+    def _note(self, found: External, started: float) -> None:
         last = self._topology.observe().external
         is_unchanged = last.found is not None and last.found.gtids == found.gtids
         self._lag.sample(started, found.gtids.executed)
         lag = self._lag.measure(partial(log_lacks, self._topology.state))
         quiet_since = last.quiet_since if is_unchanged else runtime.monotonic()
-        self._topology.note_external(ExternalPoll(endpoint, found, quiet_since=quiet_since, log_lag=lag))
+        self._topology.note_external(ExternalPoll(found, quiet_since=quiet_since, log_lag=lag))
 
     def _record_events(self, leader_term: LeaderTerm, found: External) -> None:
         changes = event_changes(self._topology.observe(), found)

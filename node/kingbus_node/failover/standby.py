@@ -58,9 +58,8 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             f"{source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
             "If you have stopped every client instead, add --application-stopped"
         )
-    if found.identity.key != source_identity(seen.state) and not (
-        has_handed_over(seen) and isinstance(found, ExternalServer)
-    ):
+    is_yet_to_be_read = isinstance(found, ExternalServer) and has_handed_over(seen)
+    if not is_yet_to_be_read and found.identity.key != source_identity(seen.state):
         return f"the server that answers at {source} is not the one that the cluster has last read from: try again"
     return ""
 
@@ -170,7 +169,8 @@ def _lag_seconds(seen: Observation, target: Address | None) -> float | None:
 def event_changes(seen: Observation, found: External) -> Changes:
     """Return the change that records which scheduled events a takeover starts: those known to run at the source."""
     if isinstance(found, ExternalCluster):
-        scheduler_on, disabled = found.role.event_scheduler, set(found.role.disabled_events)
+        scheduler_on = found.role.event_scheduler
+        disabled = set(found.role.disabled_events)
     else:
         # MySQL may stop its scheduler when it becomes read-only.
         scheduler_on = found.scheduler_on or (found.is_read_only and seen.metadata.event_scheduler)
@@ -184,7 +184,7 @@ def _copied_events(seen: Observation) -> set[str]:
     return {name for status in polled for name in status.disabled_events or ()}
 
 
-def _resting_events(seen: Observation, target: Address | None) -> set[str]:
+def _events_left_disabled(seen: Observation, target: Address | None) -> set[str]:
     """Return the events that a takeover leaves disabled. On a former source, those that ran there are still enabled."""
     status = None if target is None else seen.poll(target).status
     disabled = _copied_events(seen) if status is None else {*(status.disabled_events or ())}
@@ -193,12 +193,14 @@ def _resting_events(seen: Observation, target: Address | None) -> set[str]:
 
 def starting_events(seen: Observation, target: Address | None) -> list[str]:
     """Return the scheduled events that would begin to run after a takeover."""
-    return sorted(_copied_events(seen) - _resting_events(seen, target)) if seen.metadata.event_scheduler else []
+    if not seen.metadata.event_scheduler:
+        return []
+    return sorted(_copied_events(seen) - _events_left_disabled(seen, target))
 
 
 def takeover_warnings(seen: Observation, target: Address | None) -> Iterator[Text]:
     """Yield what an application may miss on the new source."""
     if accounts := seen.metadata.uncopied_accounts:
         yield f"these accounts of {seen.source} are missing or different on the new source: {list_some(accounts)}"
-    if disabled := sorted(_resting_events(seen, target)):
+    if disabled := sorted(_events_left_disabled(seen, target)):
         yield f"these events stay disabled, as they are disabled or not visible on {seen.source}: {list_some(disabled)}"

@@ -70,7 +70,7 @@ def _problems(
 
 
 def accept_same_functions(session: DbaSession, cluster: ClusterView) -> None:
-    """Make the server accept, for good, each CREATE FUNCTION that the source does. Its applier would stop at one."""
+    """Make the server permanently accept each CREATE FUNCTION that the source does. Its applier would stop at one."""
     source = stored_variables(cluster.state.metadata)
     if source is None or not source.global_values.get(_TRUSTS_FUNCTIONS):
         return

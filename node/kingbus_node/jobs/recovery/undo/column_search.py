@@ -31,7 +31,8 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
         if request.from_archive:
             names.read_ddl(ServedBinlogs(context.client).read(criteria.since))
         try:
-            login, address = context.login, request.source
+            login = context.login
+            address = request.source
             if address is None:
                 cluster = read_cluster(context.client)
                 login, address, _ = ServerLogins(context, cluster, login, FillOptions()).endpoint(cluster.source)
