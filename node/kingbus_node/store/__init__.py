@@ -5,7 +5,7 @@ of the source server's binlog files, whose boundaries are unrelated to those of 
 
 Reading order: `entry` (an entry's bytes), `segment` (a segment's files), `index` (derived records), `state` (the result
 of applying the entries), `log` (the single writer), `reader` and `cursor` (readers, in any process), `blockview` and
-`stored_events` (the events in what they read). ``docs/reference/file-formats.md`` specifies every file, and
+`stored_events` (the events in what they read). ``docs/contributing/file-formats.md`` specifies every file, and
 ``docs/decisions/0002-one-durable-file-per-segment.md`` explains the design.
 
 When the format changes, old logs must always remain readable.

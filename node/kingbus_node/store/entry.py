@@ -1,6 +1,6 @@
 """A log entry: binlog events in wire format, or a control record.
 
-The layout is little-endian, and ``docs/reference/file-formats.md`` specifies every byte::
+The layout is little-endian, and ``docs/contributing/file-formats.md`` specifies every byte::
 
     header (80 bytes) | meta | packets: u32[packet_count] | payload
 

@@ -19,7 +19,7 @@ from kingbus_node.util.crc import crc32
 
 MIN_RUN: Final = 32  # entries; fewer are cheaper to apply one by one
 
-# A meta with only one range of MySQL GTIDs, or only one MariaDB GTID: see docs/reference/file-formats.md.
+# A meta with only one range of MySQL GTIDs, or only one MariaDB GTID: see docs/contributing/file-formats.md.
 # `rest` ends with the checksum, and `bridge` is the four bytes after it.
 _MYSQL = np.dtype([("form", "S13"), ("of", "S24"), ("start", "<i8"), ("end", "<i8"), ("rest", "V7"), ("bridge", "S4")])
 _MARIADB = np.dtype([("form", "S9"), ("of", "S8"), ("rest", "V15"), ("bridge", "S4")])

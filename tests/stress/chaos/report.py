@@ -1,4 +1,4 @@
-"""Reports of chaos runs: JSON, a Markdown table, and the figures of docs/reference/fault-tests.md."""
+"""Reports of chaos runs: JSON, a Markdown table, and the figures of docs/contributing/fault-tests.md."""
 
 from __future__ import annotations
 

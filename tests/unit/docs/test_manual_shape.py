@@ -26,7 +26,8 @@ def test_index_lists_every_page_once() -> None:
     listed = re.findall(r"^- \[.*?\]\((.*?)\)", (DOCS / "index.md").read_text(), re.M)
     pages = {str(page.relative_to(DOCS)) for page in MANUAL} - {"index.md", "operations.md"}
     assert sorted(listed) == sorted(pages)
-    assert {page.partition("/")[0] for page in pages} == {"tutorials", "tasks", "explanations", "reference"}
+    parts = {page.partition("/")[0] for page in pages}
+    assert parts == {"tutorials", "tasks", "explanations", "reference", "contributing"}
 
 
 def test_readme_starts_kubernetes_with_the_tutorials_commands() -> None:

@@ -1,4 +1,4 @@
-"""The byte layout of every file, as docs/reference/file-formats.md specifies it. `test_entry` covers entries."""
+"""The byte layout of every file, as docs/contributing/file-formats.md specifies it. `test_entry` covers entries."""
 
 from __future__ import annotations
 
