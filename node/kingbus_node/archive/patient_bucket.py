@@ -20,8 +20,8 @@ from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
-PATIENCE: Final = 30.0  # seconds from a request's first failure, after which it is not repeated again
-LONG_PATIENCE: Final = 900.0  # the same, once a backup or a load has begun
+RETRY_TIMEOUT: Final = 30.0  # seconds from a request's first failure, after which it is not repeated again
+LONG_RETRY_TIMEOUT: Final = 900.0  # the same, once a backup or a load has begun
 _TICK_INTERVAL: Final = 0.1
 _FIRST_PAUSE: Final = 0.5
 _LONGEST_PAUSE: Final = 4.0
@@ -31,8 +31,8 @@ _T = TypeVar("_T")
 class _Job:
     """Requests that give up together."""
 
-    def __init__(self, patience: float, tick: Callable[[], None]) -> None:
-        self.patience = patience
+    def __init__(self, retry_timeout: float, tick: Callable[[], None]) -> None:
+        self.retry_timeout = retry_timeout
         self.has_ended = False
         self._tick = tick
         self._thread = threading.current_thread()
@@ -43,7 +43,7 @@ class _Job:
 
     def repeat(self, request: Callable[[], _T], error: OutageError) -> _T:
         """Repeat a request that has failed with `error`."""
-        deadline = time.monotonic() + self.patience
+        deadline = time.monotonic() + self.retry_timeout
         backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while self._pause(backoff.next()):
             try:
@@ -109,23 +109,23 @@ class PatientBucket(Bucket):
         return False
 
     def _patiently(self, request: Callable[[], _T]) -> _T:
-        job = self.job or _Job(PATIENCE, lambda: None)
+        job = self.job or _Job(RETRY_TIMEOUT, lambda: None)
         try:
             return request()
         except OutageError as error:
             if job.has_ended:
                 raise
-            self._note_outage(error, job.patience)
+            self._note_outage(error, job.retry_timeout)
             try:
                 return job.repeat(request, error)
             finally:
                 self._note_end(has_passed=not job.has_ended)
 
-    def _note_outage(self, error: OutageError, patience: float) -> None:
+    def _note_outage(self, error: OutageError, retry_timeout: float) -> None:
         with self._lock:
             if self.down_since is None:
                 self.down_since = time.monotonic()
-                logger.warning("%s. Trying again for %.0f s", error, patience)
+                logger.warning("%s. Trying again for %.0f s", error, retry_timeout)
 
     def _note_end(self, *, has_passed: bool) -> None:
         with self._lock:
@@ -136,13 +136,13 @@ class PatientBucket(Bucket):
 
 @contextlib.contextmanager
 def outlasting_outages(bucket: Bucket, tick: Callable[[], None]) -> Iterator[None]:
-    """Repeat a command's requests, on any thread, for `LONG_PATIENCE`, but not beyond the block. While this thread
+    """Repeat a command's requests, on any thread, for `LONG_RETRY_TIMEOUT`, but not beyond the block. While this thread
     waits for one, it calls `tick`, which keeps the job's sessions alive, and may raise an exception to end it.
     """
     if not isinstance(bucket, PatientBucket):
         yield
         return
-    job = bucket.job = _Job(LONG_PATIENCE, tick)
+    job = bucket.job = _Job(LONG_RETRY_TIMEOUT, tick)
     try:
         yield
     finally:

@@ -189,14 +189,14 @@ def tune_candidate(job: JobOptions, server: Address, form: Format) -> None:
 @candidates.command("verify")
 @defaults_file_option
 @click.option(
-    "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
+    "--timeout", type=Duration(), metavar="DURATION", default="60s", show_default=True,
     help="How long to wait for a server to catch up, and how long to retry each table that is too busy with writes to "
     "be compared.",
 )  # fmt: skip
 @output_option
 @with_client
 @with_job
-def verify_candidates(job: JobOptions, form: Format, patience: float) -> None:
+def verify_candidates(job: JobOptions, form: Format, timeout: float) -> None:
     """Compare the data of every failover candidate with the source's.
 
     This runs `kingbus replicas verify --clear-mark` on each candidate; use that command for a single replica. A
@@ -211,7 +211,7 @@ def verify_candidates(job: JobOptions, form: Format, patience: float) -> None:
     """
     with needs_node_extra():
         from kingbus_node.cli.candidates_verify import compare_candidates
-    sys.exit(compare_candidates(job, form, patience))
+    sys.exit(compare_candidates(job, form, timeout))
 
 
 @candidates.command("retire")

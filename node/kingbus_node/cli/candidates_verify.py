@@ -8,18 +8,18 @@ from kingbus_node.cli.job import JobOptions
 from kingbus_node.cli.output import Format, print_data
 from kingbus_node.cli.replicas_verify import EXIT_CODES, print_verdict
 from kingbus_node.jobs.copies.verify.candidates import CandidateVerdict, verify_candidates
-from kingbus_node.jobs.copies.verify.compare import PATIENCE
+from kingbus_node.jobs.copies.verify.compare import DEFAULT_TIMEOUT
 from kingbus_node.jobs.copies.verify.verdict import Outcome
 from kingbus_node.util.problems import Message
 
 
-def compare_candidates(job: JobOptions, form: Format, patience: float = PATIENCE) -> int:
+def compare_candidates(job: JobOptions, form: Format, timeout: float = DEFAULT_TIMEOUT) -> int:
     """Print each result as it comes, and return the exit code."""
     results: list[CandidateVerdict] = []
     failure = None
     try:
         with job.running(again="Run the same command again") as context:
-            for result in verify_candidates(context, patience):
+            for result in verify_candidates(context, timeout):
                 results.append(result)
                 if result.against is None:
                     context.observer.note(Message(f"Error: cannot compare {result.server}: ", result.error))

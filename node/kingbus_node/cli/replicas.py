@@ -134,7 +134,7 @@ def add(
     "those in --defaults-file.",
 )  # fmt: skip
 @click.option(
-    "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
+    "--timeout", type=Duration(), metavar="DURATION", default="60s", show_default=True,
     help="How long to wait for a server to catch up, and how long to retry each table that is too busy with writes to "
     "be compared.",
 )  # fmt: skip

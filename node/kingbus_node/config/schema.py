@@ -177,7 +177,7 @@ class Retry(_Section):
 
 
 RejoinMode = Literal["manual", "clean", "rewind"]
-MAX_PATIENCE = 3.0
+MAX_SILENCE_TIMEOUT = 3.0
 
 
 class Failover(_Section):
@@ -216,14 +216,14 @@ class Failover(_Section):
     admin_password_file: FilePath | None = None
 
     @property
-    def patience(self) -> float:
+    def silence_timeout(self) -> float:
         """Seconds for which a silent source gets to answer. It gets them twice before a failover: once on its open
         connections, and once on new ones. So both together must take hardly longer than ``after``.
         A host that is down gets them once.
         """
         if self.mode == "off":
-            return MAX_PATIENCE
-        return min(MAX_PATIENCE, (self.after + 0.5) / 2, self.host_down_after or MAX_PATIENCE)
+            return MAX_SILENCE_TIMEOUT
+        return min(MAX_SILENCE_TIMEOUT, (self.after + 0.5) / 2, self.host_down_after or MAX_SILENCE_TIMEOUT)
 
 
 class StandbySettings(_Section):

@@ -41,8 +41,8 @@ def is_source_silent_too_long(seen: Observation) -> bool:
     failover = seen.config.source.failover
     # A host that has lost power is silent too, and its failover must not interrupt the reads.
     expects_failover = failover.mode == "automatic" and seen.is_protected and seen.has_other_voter
-    patience = _FAILOVER_WAIT if expects_failover else _BRIEF_SILENCE
-    return seen.outage.silence > max(failover.max_read_lag, patience)
+    timeout = _FAILOVER_WAIT if expects_failover else _BRIEF_SILENCE
+    return seen.outage.silence > max(failover.max_read_lag, timeout)
 
 
 def has_watched_source(seen: Observation) -> bool:

@@ -133,12 +133,14 @@ class Observation:
 
     @property
     def is_source_overdue(self) -> bool:
-        """Whether the source has missed a poll. While no dump arrives either, it gets only `Failover.patience`."""
+        """Whether the source has missed a poll. While no dump arrives either, it gets only
+        `Failover.silence_timeout`.
+        """
         poll = self.poll(self.source)
         is_dump_missing = self.reader.state is not SourceState.STOPPED and not self.reader.is_receiving
         if self.is_standby:
             return is_dump_missing
-        return poll.is_overdue or (is_dump_missing and poll.age > self.config.source.failover.patience)
+        return poll.is_overdue or (is_dump_missing and poll.age > self.config.source.failover.silence_timeout)
 
     def is_acknowledging(self, source: Address) -> bool:
         reader = self.reader

@@ -243,7 +243,7 @@ class OutageWatch:
         state = self._topology.state
         settings = self._topology.source_settings()
         started = runtime.monotonic()
-        timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.patience)
+        timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.silence_timeout)
         if self._topology.observe().host_silence is not None:
             timeout = min(timeout, _SILENT_HOST_TIMEOUT)
         try:
@@ -290,9 +290,9 @@ def _probe_timeout(seen: Observation) -> int | None:
     if (left := crash_wait_left(seen)) is not None and left < USUAL_PROBE_SECONDS:
         return 1  # the least that MySQL accepts
     limits = seen.config.source.failover
-    if limits.patience + USUAL_PROBE_SECONDS <= limits.after:
+    if limits.silence_timeout + USUAL_PROBE_SECONDS <= limits.after:
         return None
-    return max(1, int(limits.patience))
+    return max(1, int(limits.silence_timeout))
 
 
 def _findings(outage: Outage) -> tuple[object, ...]:

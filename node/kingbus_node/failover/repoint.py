@@ -32,13 +32,13 @@ from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
 
-_PATIENCE: Final = 10.0
+_TIMEOUT: Final = 10.0
 """Seconds that a replica gets to reconnect by itself: to a node that is up, or through a load balancer."""
-_URGENT_PATIENCE: Final = 2.0
+_URGENT_TIMEOUT: Final = 2.0
 """The same while writes are waiting for the candidate."""
-_NODE_DOWN_PATIENCE: Final = 1.0
+_NODE_DOWN_TIMEOUT: Final = 1.0
 """The same while its node is down. A node that only reconnects to the leader, or meets a new one, is back sooner."""
-_NODE_LOST_PATIENCE: Final = 0.5
+_NODE_LOST_TIMEOUT: Final = 0.5
 """The same if the replica has lost its connection to that node too."""
 _SOURCE_SILENT_AFTER: Final = 0.5
 """Seconds that a new leader gets to reach the source, and to hear from the other nodes."""
@@ -61,10 +61,10 @@ class _Wait:
     def record_node(self, now: float, *, is_down: bool) -> None:
         self.node_down_since = min(self.node_down_since, now) if is_down else math.inf
 
-    def is_over(self, now: float, node_patience: float, *, urgent: bool) -> bool:
-        if now - self.node_down_since >= node_patience and not self.has_failed:
+    def is_over(self, now: float, node_timeout: float, *, urgent: bool) -> bool:
+        if now - self.node_down_since >= node_timeout and not self.has_failed:
             return True
-        return now - self.since >= (_URGENT_PATIENCE if urgent else _PATIENCE)
+        return now - self.since >= (_URGENT_TIMEOUT if urgent else _TIMEOUT)
 
 
 class Repointer:
@@ -102,7 +102,7 @@ class Repointer:
         if status.stopping:
             self._report_stopping(endpoint, status.stopping)
             return True
-        if not wait.is_over(now, _node_patience(seen, endpoint, status), urgent=urgent):
+        if not wait.is_over(now, _node_timeout(seen, endpoint, status), urgent=urgent):
             return True
         if lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:
@@ -164,13 +164,13 @@ def _is_source_silent(seen: Observation) -> bool:
     return not seen.reader.is_receiving and seen.poll(seen.source).age >= _SOURCE_SILENT_AFTER
 
 
-def _node_patience(seen: Observation, endpoint: Address, status: PolledServer) -> float:
+def _node_timeout(seen: Observation, endpoint: Address, status: PolledServer) -> float:
     """Return the seconds for which a stranded replica is left at a node that is down."""
     if holds_up_failover(seen, endpoint):
         return 0.0
     if status.upstream is None or status.upstream.receiver is not Receiver.CONNECTED:
-        return _NODE_LOST_PATIENCE
-    return _URGENT_PATIENCE if _is_source_silent(seen) else _NODE_DOWN_PATIENCE  # a failover goes first
+        return _NODE_LOST_TIMEOUT
+    return _URGENT_TIMEOUT if _is_source_silent(seen) else _NODE_DOWN_TIMEOUT  # a failover goes first
 
 
 def _can_leave_dead_node(seen: Observation, endpoint: Address, status: PolledServer) -> bool:

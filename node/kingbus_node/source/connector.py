@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 _TRIES_FOR_WANTED: Final = 16
 _TURNS_FOR_POLLER: Final = 15
 _TURN: Final = 0.3  # seconds
-_PATIENCE: Final = 3.0
+_SHORT_TIMEOUT: Final = 3.0
 """Seconds to wait for a new login or for the standby session, while the other one is still to be tried."""
 
 _GtidPositions = Mapping[tuple[str, int], MariadbState | None]
@@ -110,7 +110,7 @@ class Connector:
         takes_over, self._takes_over = self._takes_over, False
         if takes_over and (opened := self._open_on_standby(endpoint)):
             return opened
-        timeout = _PATIENCE if self.has_standby and not self._has_timed_out else CONNECT_TIMEOUT
+        timeout = _SHORT_TIMEOUT if self.has_standby and not self._has_timed_out else CONNECT_TIMEOUT
         self._has_timed_out = False
         try:
             return self._open_with_login(endpoint, timeout)
@@ -142,7 +142,7 @@ class Connector:
             with closing(session):
                 connection.track(context.interrupter)
                 for each in session.connections:
-                    each.set_timeout(_PATIENCE)
+                    each.set_timeout(_SHORT_TIMEOUT)
                 info = session.activate(self._log)
                 info, plan = self._check_history(connection, info, session.replica, session.gtid_positions)
                 changes = metadata_changes(self._log.state, info, plan, None)

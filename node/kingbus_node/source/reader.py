@@ -96,7 +96,7 @@ class SourceReader:
         self._settings = settings
         self._on_end = on_end
         self._first = 0 if switch is None else settings.endpoints.index(switch.endpoint)
-        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file, settings.failover.patience)
+        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file, settings.failover.silence_timeout)
         self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
         self._connector = Connector(

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, get_args
 
 from kingbus_node.config.loader import ConfigError, with_source
-from kingbus_node.config.schema import MAX_PATIENCE, Config, SourceSettings, TlsMode
+from kingbus_node.config.schema import MAX_SILENCE_TIMEOUT, Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
 from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
@@ -135,10 +135,10 @@ def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
 
 def heartbeat_period(settings: SourceSettings) -> float:
     """Return the longest heartbeat period, in seconds, that a short ``after`` allows. A heartbeat may be late."""
-    patience = settings.failover.patience
-    if patience == MAX_PATIENCE:
+    silence_timeout = settings.failover.silence_timeout
+    if silence_timeout == MAX_SILENCE_TIMEOUT:
         return math.inf
-    return max(patience - 1, patience / 2)
+    return max(silence_timeout - 1, silence_timeout / 2)
 
 
 def reader_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:

@@ -112,12 +112,16 @@ class StatusTracker:
     """Records a reader's progress and failures. Only the thread that has the connection writes; any may read."""
 
     def __init__(
-        self, endpoints: tuple[Address, ...], heartbeat: float, on_file: Callable[[], None], patience: float = math.inf
+        self,
+        endpoints: tuple[Address, ...],
+        heartbeat: float,
+        on_file: Callable[[], None],
+        silence_timeout: float = math.inf,
     ) -> None:
-        """`patience`: the seconds after which the source counts as silent, at the latest."""
+        """`silence_timeout`: the seconds after which the source counts as silent, at the latest."""
         self._endpoints = endpoints
         self._heartbeat = heartbeat
-        self._silent_after = min(1.5 * heartbeat, patience)
+        self._silent_after = min(1.5 * heartbeat, silence_timeout)
         self._on_file = on_file
         self._file = ""
         self._health = _Health(SourceState.STOPPED)

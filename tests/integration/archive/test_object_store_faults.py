@@ -123,7 +123,7 @@ def test_backup_survives_an_outage_at_each_request(store: ObjectStore, gate: S3P
 
 
 def test_only_an_outage_is_waited_for_and_not_forever(store: ObjectStore, gate: S3Proxy, monkeypatch, tmp_path) -> None:
-    monkeypatch.setattr("kingbus_node.archive.patient_bucket.PATIENCE", 0)
+    monkeypatch.setattr("kingbus_node.archive.patient_bucket.RETRY_TIMEOUT", 0)
     (tmp_path / "wrong").write_text("[default]\naws_access_key_id = nobody\naws_secret_access_key = wrong\n")
     wrong = store.settings(gate.port, credentials_file=str(tmp_path / "wrong"))
     with pytest.raises(BucketError, match="InvalidAccessKeyId"):

@@ -75,7 +75,7 @@ def connect_as_node(server, directory):
     ids=["transaction", "row", "table", "server"],
 )
 def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idle, tmp_path, monkeypatch):
-    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
+    monkeypatch.setattr(applier_blockers, "_BLOCKED_TIMEOUT", 0.1)
     source, replica = pair
     for sees_locks in (False, True) if replica.public_key else (False,):
         if replica.public_key:
@@ -96,7 +96,7 @@ def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idl
 
 @pytest.mark.long(but="mariadb-10.11")
 def test_wait_for_a_row_lock_counts_only_since_the_applier_last_changed_a_row(pair, tmp_path, monkeypatch):
-    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
+    monkeypatch.setattr(applier_blockers, "_BLOCKED_TIMEOUT", 0.1)
     source, replica = pair
     source.sql("CREATE TABLE shop.stock (id INT PRIMARY KEY, n INT)", "INSERT INTO shop.stock VALUES (1, 0), (2, 0)")
     wait_caught_up(source, replica)
@@ -155,7 +155,7 @@ def test_error_is_that_of_the_first_worker_although_a_later_one_fails_too(pair, 
 )
 @pytest.mark.parametrize("is_optimistic", [False, True], ids=["after_ddl", "optimistic"])
 def test_maintenance_that_deadlocks_with_the_workers_succeeds(pair, maintenance, is_optimistic, tmp_path, monkeypatch):
-    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
+    monkeypatch.setattr(applier_blockers, "_BLOCKED_TIMEOUT", 0.1)
     source, replica = pair
     source.sql("DROP TABLE IF EXISTS shop.jobs", "CREATE TABLE shop.jobs (id INT PRIMARY KEY)")
     if is_optimistic:  # MariaDB retries such a transaction after any error, but not the first one after DDL
@@ -177,7 +177,7 @@ def test_maintenance_that_deadlocks_with_the_workers_succeeds(pair, maintenance,
 
 @pytest.mark.parametrize("pair", [MARIADB], indirect=True)
 def test_maintenance_is_cancelled_if_a_worker_may_have_changed_a_myisam_table(pair, tmp_path, monkeypatch):
-    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
+    monkeypatch.setattr(applier_blockers, "_BLOCKED_TIMEOUT", 0.1)
     source, replica = pair
     source.sql("CREATE TABLE shop.tasks (id INT PRIMARY KEY)", "CREATE TABLE shop.notes (n INT) ENGINE = MyISAM")
     wait_caught_up(source, replica)

@@ -39,7 +39,7 @@ def shop(module_pool):
 
 @pytest.fixture(autouse=True)
 def _only_long_jobs_wait(monkeypatch):
-    monkeypatch.setattr(patient_bucket, "PATIENCE", 0)
+    monkeypatch.setattr(patient_bucket, "RETRY_TIMEOUT", 0)
     monkeypatch.setattr(patient_bucket, "_FIRST_PAUSE", 0.01)
     monkeypatch.setattr(patient_bucket, "_LONGEST_PAUSE", 0.05)
 

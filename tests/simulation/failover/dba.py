@@ -13,7 +13,7 @@ from kingbus_node.util.errors import CommandRejected
 
 from .node import rewind
 
-_PATIENCE = 20  # seconds. The leader goes on with a command that the DBA has interrupted
+_TIMEOUT = 20  # seconds. The leader goes on with a command that the DBA has interrupted
 _ADVICE = re.compile(
     r"`kingbus (source (?:promote(?: db\S+)?|rejoin \S+|drain \S+)(?: --(?:accept-loss|rewind|undo))?)`"
 )
@@ -32,7 +32,7 @@ def run_command(world, command):
 
     world.note(f"$ kingbus {command}")
     world.scheduler.spawn(serve, leader.process)
-    world.scheduler.wait_until(lambda: errors or leader.process.is_dead, _PATIENCE)
+    world.scheduler.wait_until(lambda: errors or leader.process.is_dead, _TIMEOUT)
     error = errors[0] if errors else "the leader did not answer"
     world.note(f"`{command}` {f'fails: {error}' if error else 'has succeeded'}")
     return error

@@ -102,14 +102,14 @@ class Reader:
     def _dump(self, term, run, session):
         server, logged, heard_at = session.server, self._world.raft.transactions, self._scheduler.now
         semi_sync = server.has_semi_sync
-        patience = self._node.live.current.source.failover.patience
+        silence_timeout = self._node.live.current.source.failover.silence_timeout
         while self._run is run:
             if is_heard := self._world.network.is_heard(self._node.name, server):
                 heard_at, semi_sync = self._scheduler.now, semi_sync or bool(server.waiting)
             silence = self._scheduler.now - heard_at
             if (is_heard and session.is_lost) or silence > 3 * HEARTBEAT:
                 raise Disconnected("lost the connection")
-            self._report(SourceState.CONNECTED, server, semi_sync=semi_sync, is_silent=silence > patience)
+            self._report(SourceState.CONNECTED, server, semi_sync=semi_sync, is_silent=silence > silence_timeout)
             if semi_sync and term is self._world.raft.term:  # a former leader can commit nothing that it reads
                 self._world.checks.acknowledged = server
             if is_heard:

@@ -12,7 +12,7 @@ from stress.hosts.databases import TABLE, Database
 from stress.hosts.observers import Application, Client, Monitor, healthy_without_commits
 from stress.hosts.testbed import Testbed
 
-_PATIENCE = 120
+_TIMEOUT = 120
 """Seconds. It is well below the five minutes after which a server ends a dead leader's session by itself."""
 _STATUS_LIMIT = 10
 
@@ -38,7 +38,7 @@ class Round:
         def statuses() -> str:
             return "".join(f"\n  {sample.node}: {sample.text}" for sample in self.monitor.latest(0))
 
-        wait_until(condition, _PATIENCE + self.slack, what, interval=interval, found=statuses)
+        wait_until(condition, _TIMEOUT + self.slack, what, interval=interval, found=statuses)
 
     def other_sites(self, *sites: str) -> list[str]:
         return [site for site in self.testbed.layout.sites if site not in sites]
@@ -105,7 +105,7 @@ class Round:
         def placement() -> dict[str, object]:
             return (self.testbed.ask(self.testbed.leader(), "/v1/status") or {}).get("placement") or {}
 
-        wait_until(lambda: placement().get("survives") == "zone", _PATIENCE, "zone tolerance", found=placement)
+        wait_until(lambda: placement().get("survives") == "zone", _TIMEOUT, "zone tolerance", found=placement)
 
     def check_status(self) -> Iterator[str]:
         """Yield what is wrong, if a node was healthy long after the last commit."""

@@ -31,7 +31,7 @@ _NOT_FOLLOWED = re.compile(
 )
 _READING_TIME = 2.0
 """Seconds for which status must give the same advice. A person does not act on a state that passes at once."""
-_PATIENCE = 90.0
+_TIMEOUT = 90.0
 """Seconds for which status may be unhealthy without naming a command."""
 _MAX_COMMANDS = 12
 
@@ -190,5 +190,5 @@ class Administrator:
             return verdict.is_healthy and verdict.is_protected
 
         what = "status to be healthy or to name a command"
-        wait_until(is_decided, _PATIENCE, what, interval=0.5, found=lambda: self.status().text)
+        wait_until(is_decided, _TIMEOUT, what, interval=0.5, found=lambda: self.status().text)
         return advice

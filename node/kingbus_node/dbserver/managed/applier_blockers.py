@@ -25,7 +25,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import is_client
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util import runtime
 
-_PATIENCE: Final = 2.0
+_BLOCKED_TIMEOUT: Final = 2.0
 """Seconds that the applier must have waited. The locks of ordinary queries end sooner."""
 _APPLIER: Final = "system user"
 _WAITING: Final = re.compile(r"Waiting for .*(lock|table flush)$")
@@ -128,7 +128,7 @@ class ApplierWatch:
             self._first = now
         if not waits_for_table and now.changed_rows != self._first.changed_rows:
             self._first = now
-        if now.at - self._first.at < _PATIENCE:
+        if now.at - self._first.at < _BLOCKED_TIMEOUT:
             return None
         self._last = now
         return self._identify(self._first, now)

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.archive.backups import Backup, BackupStore
 from kingbus_node.archive.format import KeysError, ObjectError
-from kingbus_node.archive.patient_bucket import LONG_PATIENCE
+from kingbus_node.archive.patient_bucket import LONG_RETRY_TIMEOUT
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL, prepared_xa
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -47,7 +47,7 @@ _FOR_PLAYBACK: Final = {
     "clone_max_concurrency": "1",
     "clone_enable_compression": "OFF",
     "clone_ssl_ca": "",  # this command's certificate is self-signed
-    "net_read_timeout": str(2 * int(LONG_PATIENCE)),  # for an outage of the store
+    "net_read_timeout": str(2 * int(LONG_RETRY_TIMEOUT)),  # for an outage of the store
     "max_allowed_packet": str(1 << 30),
 }
 _PROGRESS: Final = (

@@ -38,7 +38,7 @@ class CandidateVerdict:
         return self.verdict.outcome if self.error is None else Outcome.INCOMPLETE
 
 
-def verify_candidates(context: JobContext, patience: float) -> Iterator[CandidateVerdict]:
+def verify_candidates(context: JobContext, timeout: float) -> Iterator[CandidateVerdict]:
     """Compare the candidates one by one. The failure of one does not stop the others. Raises AdminError and
     OperationError.
     """
@@ -47,7 +47,7 @@ def verify_candidates(context: JobContext, patience: float) -> Iterator[Candidat
             continue
         server = Address.parse(name, MYSQL_PORT)
         try:
-            yield _verify(context, server, health, patience)
+            yield _verify(context, server, health, timeout)
         except (OperationError, ServerError, AdminError) as error:
             context.observer.check_interrupt()
             yield CandidateVerdict(server, error=Message(error))
@@ -63,7 +63,7 @@ def _read_candidates(context: JobContext) -> dict[str, ServerHealth]:
     return {one.server: one for one in status.servers if one.role != "source"}
 
 
-def _verify(context: JobContext, server: Address, health: ServerHealth, patience: float) -> CandidateVerdict:
+def _verify(context: JobContext, server: Address, health: ServerHealth, timeout: float) -> CandidateVerdict:
     """Compare one candidate, and remove its marks if it is equal. Raises OperationError if it is not fit for that."""
     if health.state != "up" or health.errant_gtids:  # a mark would outlast the rewind that repairs it
         problem = "it has errant transactions" if health.errant_gtids else f"its state is {health.state}"
@@ -76,6 +76,6 @@ def _verify(context: JobContext, server: Address, health: ServerHealth, patience
         # An account that only reads can settle a doubt in the log, but cannot remove a mark from the server.
         may_write = not missing_privileges(session.grants, session.dialect, Job.FILL)
         clears_mark = may_write or not read_marks(session)
-    request = VerifyReplicaRequest(server, against=None, patterns=(), patience=patience, clears_mark=clears_mark)
+    request = VerifyReplicaRequest(server, against=None, patterns=(), timeout=timeout, clears_mark=clears_mark)
     result = verify_replica(context, request)
     return CandidateVerdict(server, result.against, result.verdict)

@@ -32,7 +32,7 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message
 
-PATIENCE: Final = 60.0
+DEFAULT_TIMEOUT: Final = 60.0
 _EVERYTHING: Final = Scope()
 
 
@@ -44,12 +44,12 @@ def compare_servers(
     against: Endpoint | None = None,
     scope: Scope = _EVERYTHING,
     log: LogState | None = None,
-    patience: float = PATIENCE,
+    timeout: float = DEFAULT_TIMEOUT,
     on_wait: Callable[[], None] = lambda: None,
 ) -> Verdict:
     """Compare a replica with its source, or `against` another server that follows that source.
 
-    `log`: the state of the cluster in between, which is needed if the source has no GTIDs. `patience`: the seconds to
+    `log`: the state of the cluster in between, which is needed if the source has no GTIDs. `timeout`: the seconds to
     wait for a server to catch up, and for a table to be settled. `on_wait` is called often. Raises ServerError and
     OperationError.
     """
@@ -59,7 +59,7 @@ def compare_servers(
         expected = Server(against or source, job, cleanup)
         writer = expected if against is None else Server(source, Job.VERIFY, cleanup)
         _check_comparable(actual, expected, writer)
-        servers = Servers(cleanup, writer, (expected, actual), observer, log=log, patience=patience, on_wait=on_wait)
+        servers = Servers(cleanup, writer, (expected, actual), observer, log=log, timeout=timeout, on_wait=on_wait)
         try:
             return _Comparison(servers, scope).run()
         finally:

@@ -54,7 +54,7 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
     """Yield a finding for each suspect that is not equal after all. Raises ServerError and OperationError."""
     pending = set(suspects)
     earlier = None
-    deadline = time.monotonic() + servers.patience
+    deadline = time.monotonic() + servers.timeout
     while pending:
         reading = _read(servers, pending)
         pending &= {*reading.differences, *reading.errors}
@@ -67,7 +67,7 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
             else:
                 yield reading.differences[name]
         pending -= confirmed
-        # However short the patience is, there are two readings, since one alone confirms nothing.
+        # However short the timeout is, there are two readings, since one alone confirms nothing.
         if earlier is not None and time.monotonic() > deadline:
             for name in sorted(pending):
                 yield Uncompared(name, f"its definition seems to differ, but {servers.source.address} kept running DDL")

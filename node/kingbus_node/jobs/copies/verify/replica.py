@@ -47,7 +47,7 @@ class VerifyReplicaRequest:
     server: Address
     against: Address | None  # None for the source
     patterns: Sequence[str]  # valid for `TablePattern`; none for every object
-    patience: float  # seconds to wait for a server to catch up, and for a busy table
+    timeout: float  # seconds to wait for a server to catch up, and for a busy table
     clears_mark: bool  # if the replica is equal, remove the marks that keep it from being promoted or copied
     source_defaults_file: Path | None = None
 
@@ -101,7 +101,7 @@ class _ReplicaCheck:
                 against=None if source == request.against else against,
                 scope=scope,
                 log=None if cluster is None else cluster.state,
-                patience=request.patience,
+                timeout=request.timeout,
                 on_wait=self._sessions[0].keep_alive,
             )
             if self._unmatched and not verdict.differences:

@@ -140,7 +140,7 @@ class RowCheck:
                 pause = _FIRST_PAUSE
                 continue
             stuck_since = stuck_since or time.monotonic()
-            if time.monotonic() - stuck_since > self._servers.patience:
+            if time.monotonic() - stuck_since > self._servers.timeout:
                 return False
             self._servers.pause(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
@@ -163,7 +163,7 @@ class RowCheck:
         # Without a lock on the table, each differing row takes several rounds and a lock of its own.
         if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
             return "so many rows differ that the rest was left out"
-        if self._lagged > self._servers.patience:
+        if self._lagged > self._servers.timeout:
             return _LAGS
         return ""
 

@@ -80,12 +80,12 @@ class Servers:
         observer: Observer,
         *,
         log: LogState | None,
-        patience: float,
+        timeout: float,
         on_wait: Callable[[], None],
     ) -> None:
         self.source = source
         self.observer = observer
-        self.patience = patience
+        self.timeout = timeout
         self._log = log
         self._on_wait = on_wait
         self._all = {source, *compared}
@@ -138,8 +138,8 @@ class Servers:
         behind = self._begin_source()
         goal = read_binlog_end(self.source.session) if self._by_position else read_gtids(self.source.session).executed
         stopped: list[Side] = []  # a side is given up when it is found stopped for the second time
-        while behind := self._begin_at(behind, goal, time.monotonic() + min(_STOP_GRACE, self.patience)):
-            is_over = time.monotonic() - started >= self.patience
+        while behind := self._begin_at(behind, goal, time.monotonic() + min(_STOP_GRACE, self.timeout)):
+            is_over = time.monotonic() - started >= self.timeout
             for side in behind:
                 if obstacle := self._obstacle(side.server):
                     if is_over or side in stopped:
@@ -148,7 +148,7 @@ class Servers:
             if is_over:
                 raise OperationError(
                     f"{behind[0].server.address} has not reached the position of {self.source.address} in "
-                    f"{self.patience:g} s. Check that it follows that server, and try again when it has caught up",
+                    f"{self.timeout:g} s. Check that it follows that server, and try again when it has caught up",
                     Reason.REPLICATION,
                 )
         return time.monotonic() - started
@@ -222,7 +222,7 @@ class Servers:
             return f"{behind}, and is no replica"
         if not running:
             return f"{behind}, and its replication is stopped{_error(channels[0])}. Start it, and try again"
-        if (delay := min(channel.delay for channel in running)) >= self.patience:
+        if (delay := min(channel.delay for channel in running)) >= self.timeout:
             return f"{behind}, and applies each transaction {delay} s late. Remove that delay for the comparison"
         return ""
 

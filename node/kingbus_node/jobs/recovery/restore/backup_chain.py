@@ -58,22 +58,22 @@ class _Candidate(NamedTuple):
 
 
 def await_backups(
-    catalog: ArchiveCatalog, patience: float, wait: Callable[[float], None], wanted: str | None = None
+    catalog: ArchiveCatalog, timeout: float, wait: Callable[[float], None], wanted: str | None = None
 ) -> list[ListedBackup]:
     """List the backups among which `choose_chain` finds its two, oldest first. Raises StoreError.
 
     If the archive still lacks transactions of the newest one, wait for their upload, but only until that backup is
-    `patience` seconds old. `wait` takes seconds. `wanted` is the id of the backup that the user has named, if any.
+    `timeout` seconds old. `wait` takes seconds. `wanted` is the id of the backup that the user has named, if any.
     """
     listed: list[ListedBackup] = []
-    for _ in polling(patience, _POLL_INTERVAL, wait):
+    for _ in polling(timeout, _POLL_INTERVAL, wait):
         listed = _list_enough(catalog, wanted)
         # A backup is ahead if it has transactions that are not archived yet, as is normal just after it was taken.
         if not listed or listed[-1].state is not BackupState.AHEAD:
             break
         # `backup` is None only if its manifest cannot be read.
         newest = listed[-1].backup
-        if newest is None or time.time() > newest.finished + patience:
+        if newest is None or time.time() > newest.finished + timeout:
             break
     return listed
 

@@ -178,15 +178,15 @@ def await_target(
         context.observer.note_once("The target is not archived yet. Waiting for the next upload …")
         context.observer.check_interrupt(seconds)
 
-    patience = upload_wait(context.archive_config.archive)
+    timeout = upload_wait(context.archive_config.archive)
     # The wait counts from the target time. Once it is over, the commits up to that time are archived, or never will be.
     if target.timestamp is not None:
         age = time.time() - target.timestamp / 1e6
-        patience -= max(0.0, age)
+        timeout -= max(0.0, age)
         if context.knows_cluster:  # try at least twice: the leader may count an upload that the first search has missed
-            patience = max(patience + _CONFIRMATION_WAIT, _POLL_INTERVAL)
+            timeout = max(timeout + _CONFIRMATION_WAIT, _POLL_INTERVAL)
     missing = NotArchivedError("the target is not archived yet")
-    for _ in polling(patience, _POLL_INTERVAL, pause):
+    for _ in polling(timeout, _POLL_INTERVAL, pause):
         try:
             return _if_complete(context, _find_target(context, target, directory, choices), target)
         except NotArchivedError as error:

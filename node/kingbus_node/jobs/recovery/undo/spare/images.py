@@ -21,7 +21,7 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.undo.mistake import MAX_EVENT_BYTES
 from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA
 
-_PATIENCE = 86_400  # seconds for which the server waits while a large difference is sorted
+_WRITE_TIMEOUT = 86_400  # seconds for which the server waits while a large difference is sorted
 
 
 class LoggedRows:
@@ -63,7 +63,7 @@ def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
 def _read_binlog(spare: DbaSession, file: str) -> Generator[bytes]:
     """Yield the server's events from the start of a binlog file on, in chunks without the packets' framing."""
     connection = spare.login.connect(spare.address)
-    connection.query(f"SET SESSION net_write_timeout = {_PATIENCE}")
+    connection.query(f"SET SESSION net_write_timeout = {_WRITE_TIMEOUT}")
     with short_dump(connection, FilePosition(file, FIRST_POSITION), tick=spare.tick) as dump:
         for buffer, packets in dump.blocks():
             payloads = (packets & np.uint32(OFFSET_MASK)).astype(np.int64) + PACKET_HEADER
