@@ -56,9 +56,9 @@ The servers' own binlogs. `purge_decisions` decides which files may go, in pure 
 Tests: ``tests/unit/failover/test_purge.py``, ``tests/integration/failover/test_purge.py``.
 
 A standby. `standby` decides whether it can take over, in pure functions, from the polls of `external_watch`. `takeover`
-has the commands, and `end_of_writes` the steps that stand in for fencing. `lost_region` decides about a cluster that
-hands over after the other one has taken over without it. Tests: ``tests/unit/failover/test_standby.py``,
-``tests/integration/standby/``.
+and `hand_over` have the commands, `next_steps` their advice, and `end_of_writes` the steps that stand in for fencing.
+`lost_region` decides about a cluster that hands over after the other one has taken over without it. Tests:
+``tests/unit/failover/test_standby.py``, ``tests/integration/standby/``.
 
 Draining. `drain` acts on the mark of `dbserver.facts.drain`, which says that a server is about to stop. The command and
 the shutdown hook are in `cli.drain`. Tests: ``tests/unit/failover/test_drain.py``,

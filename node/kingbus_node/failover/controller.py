@@ -67,10 +67,10 @@ from kingbus_node.failover.purge import BinlogPurger
 from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.role_changes import RoleChanges
 from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
-from kingbus_node.failover.takeover import RoleChanges
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection

@@ -261,7 +261,7 @@ class Drainer:
                 status = seen.status(endpoint)
                 if status is None or status.is_drained:
                     continue
-                if seen.has_handed_over(endpoint, status):
+                if seen.is_handed_over_source(endpoint, status):
                     continue  # the cluster has handed over, and the other one has not taken over yet
                 if endpoint != seen.source and status.upstream is None and seen.needs_fencing(endpoint, status):
                     if why := why_not_clean(seen, endpoint, status):  # it may have come back with another disk

@@ -15,7 +15,7 @@ from kingbus_node.failover.standby import (
     QUIET_SECONDS,
     describe_unreachable,
     event_changes,
-    has_handed_over,
+    may_take_source_back,
     read_only_statement,
     refuses_all_writes,
     why_writes_go_on,
@@ -85,7 +85,7 @@ class EndOfWrites:
                 if why := why_still_writing(seen, connection, now, self.request.application_stopped):
                     raise CommandRejected(why)
                 before = self.found.gtids.executed
-                if has_handed_over(seen):  # it may still be applying the log
+                if may_take_source_back(seen):  # it may still be applying the log
                     has_written = seen.errant_among(now.gtids) != seen.errant_among(self.found.gtids)
                 else:
                     has_written = now.gtids.executed != before and has_commits_after(connection, before)
@@ -107,7 +107,9 @@ def why_still_writing(seen: Observation, server: Queries, found: External, appli
     """Return `why_writes_go_on`, or else that a transaction is open which ``read_only`` may let commit."""
     if why := why_writes_go_on(seen, found, application_stopped=application_stopped):
         return why
-    may_commit = isinstance(found, ExternalServer) and not found.refuses_administrators and not has_handed_over(seen)
+    may_commit = (
+        isinstance(found, ExternalServer) and not found.refuses_administrators and not may_take_source_back(seen)
+    )
     if may_commit and (count := count_open_writes(server)):
         return (
             f"{seen.source} still takes writes: it has open transactions ({count}). Let them end, or KILL the sessions "

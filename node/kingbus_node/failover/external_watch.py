@@ -67,6 +67,12 @@ def poll_external(connection: ServerConnection) -> External:
         raise Refused(f"unexpected reply from {connection.endpoint}: {error}") from error
 
 
+def ask_external(topology: Topology) -> External:
+    """Poll the source over a new connection. Raises ServerError."""
+    with first_external(topology) as connection:
+        return poll_external(connection)
+
+
 class ExternalWatch:
     """Tells `Topology` of each poll. One thread calls `running` and, inside it, `start_if_needed`."""
 

@@ -221,7 +221,7 @@ class Observation:
         """Return whether this server was once the source. Another server at the same address does not count."""
         return (identity, str(endpoint)) in self.metadata.known_sources.values()
 
-    def has_handed_over(self, endpoint: Address, status: PolledServer) -> bool:
+    def is_handed_over_source(self, endpoint: Address, status: PolledServer) -> bool:
         """Return whether a hand-over has fenced this server, and no other source has continued the log since."""
         identity = status.identity.key
         return self.is_standby and identity == source_identity(self.state) and self.was_source(endpoint, identity)
@@ -421,7 +421,7 @@ class Observation:
                 is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
                 reasons.insert(0 if is_cause else len(reasons), doubted)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
-            source = None if self.has_handed_over(endpoint, status) else source_identity(self.state)
+            source = None if self.is_handed_over_source(endpoint, status) else source_identity(self.state)
             if status.identity.key in (*others, source):
                 reasons.insert(0, "has the same server_uuid or server_id as another server, perhaps from a copied disk")
         return reasons

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from kingbus_node.api.failover import Step
+from kingbus_node.api.failover import PromotionResult, Step
 from kingbus_node.api.standby import Takeover
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config
@@ -55,6 +55,11 @@ _CATCH_UP_TIMEOUT: Final = 10.0
 _SEMI_SYNC_TIMEOUT: Final = 30.0
 _DRAINED_WRITES_TIMEOUT: Final = 5.0
 """Seconds that long writes get on a drained source before they are killed, as its shutdown would kill them."""
+
+RunPromotion = Callable[[Promotion], PromotionResult]
+"""Requests a promotion, or joins the running one if that has its number, and waits for the result."""
+RequestPromotion = Callable[[LeaderTerm, Promotion, str], int]
+"""Commits a promotion in the name of a requester, and returns its number."""
 
 
 @dataclass(slots=True)

@@ -88,7 +88,7 @@ def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -
         return UNFINISHED
     if status.dialect.flavor is not seen.state.flavor or seen.metadata.by_position:
         return "cannot be compared with the source by GTIDs: they are off, or one server is MySQL and the other MariaDB"
-    if seen.has_handed_over(endpoint, status):
+    if seen.is_handed_over_source(endpoint, status):
         return "is fenced until the cluster has read from the other one's source"
     if status.identity.key == source_identity(seen.state) or str(endpoint) in seen.metadata.skipped:
         return (

@@ -80,7 +80,7 @@ def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDec
         return None
     if endpoint not in seen.polls:
         return RejoinDecision(RejoinState.LEFT, "it is no longer a candidate", is_unlisted=True)
-    if status is not None and seen.has_handed_over(endpoint, status):
+    if status is not None and seen.is_handed_over_source(endpoint, status):
         return None
     if status is not None and (closed := _closed(seen, endpoint, status)):
         return closed

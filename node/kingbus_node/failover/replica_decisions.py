@@ -33,7 +33,7 @@ def decide_replica(seen: Observation, endpoint: Address, *, may_have_clients: bo
     status = seen.status(endpoint)
     if status is None or endpoint == seen.source:
         return None
-    if status.identity.key == source_identity(seen.state) and not seen.has_handed_over(endpoint, status):
+    if status.identity.key == source_identity(seen.state) and not seen.is_handed_over_source(endpoint, status):
         return None  # it may be the source under another name
     if status.is_drained and not seen.needs_fencing(endpoint, status):
         return None  # see `failover.drain`

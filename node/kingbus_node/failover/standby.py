@@ -48,7 +48,7 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             return ""
         if found.role.role is not Role.HANDED_OVER and not application_stopped:
             return f"the cluster at {source} still takes writes: run {HAND_OVER_THERE} in that cluster first"
-    elif found.is_replica and not application_stopped and not has_handed_over(seen):
+    elif found.is_replica and not application_stopped and not may_take_source_back(seen):
         return (
             f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
             "add --application-stopped"
@@ -58,13 +58,13 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             f"{source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
             "If you have stopped every client instead, add --application-stopped"
         )
-    is_yet_to_be_read = isinstance(found, ExternalServer) and has_handed_over(seen)
+    is_yet_to_be_read = isinstance(found, ExternalServer) and may_take_source_back(seen)
     if not is_yet_to_be_read and found.identity.key != source_identity(seen.state):
         return f"the server that answers at {source} is not the one that the cluster has last read from: try again"
     return ""
 
 
-def has_handed_over(seen: Observation) -> bool:
+def may_take_source_back(seen: Observation) -> bool:
     """Return whether the standby has read nothing since its own source was fenced. It may then take that source back,
     although the other side is its replica.
     """
