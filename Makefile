@@ -1,4 +1,5 @@
-# `make` without a target lists the targets. Everything runs in .venv, which is created on first use.
+# `make` without a target lists the everyday ones. Everything runs in .venv, which is created on first use.
+# A line "##@ GROUP TITLE" begins a section, which `make help-GROUP` lists.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
@@ -20,7 +21,7 @@ SEEDS := 100000
 # Many container images set this, which would make every process that a test starts recompile all of Kingbus.
 unexport PYTHONDONTWRITEBYTECODE
 
-##@ Everyday
+##@ everyday Everyday
 
 .PHONY: demo
 demo: ## run a source, three nodes and a replica on this machine, and kill the leader (ARGS="--flavor mariadb")
@@ -38,6 +39,10 @@ test: venv ## the unit tests, and the main features once on real parts; ARGS="te
 .PHONY: test-unit
 test-unit: venv ## the unit tests, which need no servers
 	$(PYTEST) --slice tests/unit $(ARGS)
+
+.PHONY: test-rest
+test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
+	$(PYTEST) $(WAITING_WORKER) --part rest $(ARGS)
 
 .PHONY: lint
 lint: venv ## ruff on all code; mypy --strict and the import layers on node/ and operator/
@@ -71,11 +76,38 @@ clean: ## remove caches and build products (keeps .venv and the servers)
 	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
 
-.PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^##@ / {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+##@ help More targets
 
-##@ Set-up, which the other targets do when they need it
+# Lists the sections of the groups that match the regular expression $(1).
+list_targets = awk -F ':.*\#\# ' -v groups='^($(1))$$' ' \
+	/^\#\#@ / {split($$0, words, " "); shown = words[2] ~ groups; sub(/^[^ ]+ [^ ]+ /, ""); if (shown) printf "\n%s\n", $$0; next} \
+	shown && /^[a-z0-9-]+:.*\#\# / {printf "  make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+
+.PHONY: help
+help: ## list the everyday targets
+	@$(call list_targets,everyday|help)
+
+.PHONY: help-tests
+help-tests: ## list the other tests, and those of one part
+	@$(call list_targets,tests)
+
+.PHONY: help-stress
+help-stress: ## list the long runs with faults
+	@$(call list_targets,stress)
+
+.PHONY: help-bench
+help-bench: ## list the benchmarks
+	@$(call list_targets,bench)
+
+.PHONY: help-build
+help-build: ## list the targets for set-up, generated files and releases
+	@$(call list_targets,build)
+
+.PHONY: help-all
+help-all: ## list all targets
+	@$(call list_targets,.*)
+
+##@ build Set-up, which the other targets do when they need it
 
 .PHONY: venv
 venv: ## create .venv with the locked dependencies and an editable install
@@ -89,17 +121,13 @@ servers: venv ## fetch MySQL and MariaDB into a cache directory outside the tree
 programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache
 	PYTHONPATH=tests $(PY) -m support.tools.fetch
 
-##@ The other tests
-
-.PHONY: test-rest
-test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
-	$(PYTEST) $(WAITING_WORKER) --part rest $(ARGS)
+##@ tests The other tests
 
 .PHONY: test-all
 test-all: venv servers programs ## `test` and `test-rest`, with every flavour and size
 	$(PYTEST) $(ARGS)
 
-##@ Tests of one part
+##@ tests Tests of one part
 
 .PHONY: test-kube
 test-kube: venv programs ## test the operator against a real kube-apiserver and etcd
@@ -137,7 +165,7 @@ e2e-up: venv ## start a Kubernetes that later runs of `make e2e` reuse
 e2e-down: venv ## remove that Kubernetes
 	PYTHONPATH=tests $(PY) -m e2e.run down
 
-##@ Long runs with faults
+##@ stress Long runs with faults
 
 .PHONY: chaos
 chaos: venv servers ## inject one or two faults at a time into a cluster under load (ARGS="--minutes 30 --seed 7 --flavor mariadb")
@@ -225,7 +253,7 @@ guards: venv ## remove each guard of failover in turn, and list those that no te
 explore: venv ## check the Raft core in every order of events, within small bounds
 	$(PY) -m tests.simulation.explore
 
-##@ Benchmarks
+##@ bench Benchmarks
 
 .PHONY: bench-quick
 bench-quick: venv servers ## scanning, ingest and serving, compared with reading from the source
@@ -307,7 +335,7 @@ bench-operator: venv programs ## one operator managing hundreds of clusters (ARG
 bench-sites: venv servers ## a cluster across three distant sites, compared with plain TCP (root only)
 	PYTHONPATH=tests $(PY) -m bench.sites $(ARGS)
 
-##@ Generated files
+##@ build Generated files
 
 .PHONY: lock
 lock: venv ## regenerate requirements/*.txt from pyproject.toml (ARGS=--upgrade for newer versions)
@@ -335,7 +363,7 @@ pictures: venv servers ## regenerate the screenshots of the status page (root on
 compatibility: venv servers ## regenerate docs/reference/compatibility.md by testing all clients and sources
 	$(PY) -m pytest tests/clients tests/integration --all-clients --timeout=900 -n 2 --dist loadfile --compatibility docs/reference/compatibility.md $(ARGS)
 
-##@ Releases
+##@ build Releases
 
 DIST := dist
 .PHONY: dist

@@ -1,1 +1,1 @@
-"""Long runs with faults, which `make help` lists."""
+"""Long runs with faults, which `make help-stress` lists."""

@@ -1,4 +1,4 @@
-"""`make help` lists every target, and the targets' modules can be imported."""
+"""`make help` and its groups list every target, and the targets' modules can be imported."""
 
 from __future__ import annotations
 
@@ -10,14 +10,24 @@ import sys
 import pytest
 from support.paths import ROOT
 
+GROUPS = ["help-tests", "help-stress", "help-bench", "help-build"]
 
-def test_help_lists_every_target():
+
+def listed_by(target: str) -> list[str]:
+    printed = subprocess.run(["make", target], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    return re.findall(r"^  make (\S+)", printed, re.MULTILINE)
+
+
+def test_help_lists_ten_targets_and_then_the_groups():
+    listed = listed_by("help")
+    assert {"demo", "test", "test-rest", "lint", "site"} <= set(listed[:10])
+    assert listed[10:] == ["help", *GROUPS, "help-all"]
+
+
+def test_every_target_is_listed_in_one_group_and_by_help_all():
     targets = re.findall(r"^\.PHONY: (\S+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    printed = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert re.findall(r"^  make (\S+)", printed, re.MULTILINE) == targets
-    assert {"e2e", "test-unit", "test-kills"} <= set(targets)
-    everyday = printed.partition("Everyday\n")[2].partition("\n\n")[0]
-    assert re.findall(r"^  make (\S+)", everyday, re.MULTILINE) == targets[:10]
+    assert listed_by("help-all") == targets
+    assert sorted(target for group in ("help", *GROUPS) for target in listed_by(group)) == sorted(targets)
 
 
 IMPORT_AS_WITH_M = """
