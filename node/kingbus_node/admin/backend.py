@@ -51,9 +51,9 @@ from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.server_text import cut_older_text
-from kingbus_node.util.stored_messages import read_message
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
@@ -143,7 +143,7 @@ class NodeBackend:
             yield "no serve process is up yet"
         if self.cluster.failure is not None:
             yield Problem("log_failed", "cannot write to the log", Message(self.cluster.failure))
-        if (reason := self.lease.unready_reason()) is not None:
+        if (reason := self.lease.typed_unready_reason()) is not None:
             yield reason
         if self.log.state.file is None:
             source = self.ingest.status()

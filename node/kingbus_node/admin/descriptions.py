@@ -137,6 +137,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "nodes": "The affected nodes; empty if the problem concerns the source or the whole cluster.",
         "code": "The kind of problem: one of the problem codes. Empty if a node of an earlier release has reported it.",
         "parts": "The summary, reason and advice in parts; null if they are plain text.",
+        "quotes": "Further texts that it stands for, such as one of `protected.reasons`, which a client need not show "
+        "again. Null if a node of an earlier release has reported it.",
     },
     "Found": {
         "file": "The binlog file that contains the transaction.",
@@ -455,6 +457,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "endpoint": "The source's HOST:PORT.",
         "state": "The state of replication. `connecting` retries by itself; `refused` needs an administrator.",
         "error": "Why the cluster is not replicating; null if there is no error.",
+        "error_parts": "`error` in parts, if `cause` is `no_space`; or null.",
         "semi_sync": "Semi-sync was negotiated on the current connection.",
         "lag_seconds": "The age of the newest event received; 0 when caught up, null if unknown.",
         "file": "The source's name for the binlog file of the last committed event.",
@@ -499,11 +502,13 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "reused": "GTIDs that the server has given to other transactions although the log has their numbers; may be "
         "empty. For MySQL, only the newest.",
         "save": "The command that saves them to a file.",
+        "save_words": "The arguments of `kingbus` in `save`.",
         "ways": "The ways to continue. Choose one.",
     },
     "WayToContinue": {
         "text": "What it achieves, what to do first, and its consequences.",
         "command": "The shell command.",
+        "command_words": "The arguments of `kingbus` in `command`; empty if it runs other programs.",
     },
     "SourceDetails": {
         "settings": "The source settings in effect.",

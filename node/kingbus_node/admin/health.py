@@ -42,9 +42,7 @@ from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.raft.pace import Slowness
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
-from kingbus_node.util import older_nodes
 from kingbus_node.util.problems import Message, Problem, Text
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import encode
 
@@ -204,7 +202,8 @@ def _with_next_failover(status: Status, problems: list[StatusProblem]) -> list[S
         return problems
     first, *others = problems
     advice = Message.join(". ", filter(None, (status.next_failover.text, first.advice)))
-    return [replace(first, advice=advice), *others]
+    quotes = [*(first.quotes or ()), str(status.next_failover.reason)] if status.next_failover.reason else first.quotes
+    return [replace(first, advice=advice, quotes=quotes), *others]
 
 
 def _manages_source(status: Status) -> bool:
@@ -348,18 +347,19 @@ def _source_problems(status: Status) -> Iterator[StatusProblem]:
     elif source.state != "connected" and source.error is None:
         yield StatusProblem(ProblemCode.SOURCE_CONNECTING, f"{name} has not responded yet", advice=_WAIT_ADVICE)
     elif source.cause == Cause.NO_SPACE:
-        yield StatusProblem(ProblemCode.REPLICATION_OUT_OF_SPACE, NO_SPACE, _whose_disk_is_full(status))
+        yield _out_of_space_problem(status)
     elif source.state != "connected":
         yield from _disconnected_source_problems(status, name)
     else:
         yield from _connected_source_problems(status, name)
 
 
-def _whose_disk_is_full(status: Status) -> str:
-    if status.suspended:
-        return ""  # `_suspension_problems` reports this node's own disk
-    error = older_nodes.read_problem(str(status.source.error))
-    return str(error.cause if error.summary == NO_SPACE else error)
+def _out_of_space_problem(status: Status) -> StatusProblem:
+    if status.suspended:  # `_suspension_problems` reports this node's own disk
+        return StatusProblem(ProblemCode.REPLICATION_OUT_OF_SPACE, NO_SPACE)
+    source = status.source
+    whose_disk = source.error_parts.problem.cause if source.error_parts else source.error
+    return StatusProblem(ProblemCode.REPLICATION_OUT_OF_SPACE, NO_SPACE, whose_disk or "", quotes=[str(source.error)])
 
 
 def _disconnected_source_problems(status: Status, name: str) -> Iterator[StatusProblem]:
@@ -391,8 +391,7 @@ def _source_advice(status: Status) -> Text:
         return Message("To fail over, run ", _how_to_promote(status))
     if (missing := status.source.missing_transactions) is not None:
         show = suggest("source show")
-        save = read_message(f"`{missing.save}`")  # the field is a command line
-        return Message("Save the missing transactions with ", save, ". ", show, " lists the next steps")
+        return Message("Save the missing transactions with ", missing.typed_save, ". ", show, " lists the next steps")
     return Message("If another server is the source now, run ", suggest("source switch", "HOST:PORT"))
 
 
@@ -460,7 +459,8 @@ def _protection_problems(status: Status) -> Iterator[StatusProblem]:
         reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED, Reason.LAST_SEEN_PROTECTED)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             summary = "the source is not protected by lossless failover"
-            yield StatusProblem(ProblemCode.SOURCE_UNPROTECTED, summary, Message.join("; ", reasons))
+            cause = Message.join("; ", reasons)
+            yield StatusProblem(ProblemCode.SOURCE_UNPROTECTED, summary, cause, quotes=list(map(str, reasons)))
     elif status.failover == "automatic" and manual_only_choice(status.servers) is not None:
         advice = Message("If the source fails, run ", _how_to_promote(status))
         yield StatusProblem(ProblemCode.NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER, ONLY_MANUAL, advice)

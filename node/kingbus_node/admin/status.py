@@ -27,8 +27,8 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.standalone import NO_ADDRESS
-from kingbus_node.util.stored_messages import read_message
 
 CR_CONN_HOST_ERROR: Final = 2003
 ER_REPLICA_FATAL_ERROR: Final = 1593

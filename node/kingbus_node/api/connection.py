@@ -22,9 +22,9 @@ from urllib.parse import quote
 
 from kingbus_node.api.problem_parts import decode_problem
 from kingbus_node.api.typed_messages import ACCEPT, decode_messages
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.problems import AnyCause, Message, Problem, ProblemError, Text
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 

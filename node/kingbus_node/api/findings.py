@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.api.problem_parts import ProblemParts
-from kingbus_node.util import older_nodes, typed_json
+from kingbus_node.util import older_texts, typed_json
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Problem, Text
-from kingbus_node.util.stored_messages import read_message
 
 SUMMARY_LENGTH: Final = 95
 """With its label and the health state, the first line of `kingbus status` then has at most 120 characters."""
@@ -21,9 +21,11 @@ class StatusProblem(Problem):
     """A problem that affects the cluster's health. Its code is a `ProblemCode`, or empty if an older node has sent it.
 
     :ivar nodes: the nodes that it is about; none if it concerns the source or the whole cluster
+    :ivar quotes: the texts that it includes besides its summary and its whole cause; None if an older node has sent it
     """
 
     nodes: Sequence[str] = ()
+    quotes: Sequence[str] | None = ()
 
     @property
     def message(self) -> Message:
@@ -42,6 +44,7 @@ class Finding:
     nodes: Sequence[str] = ()
     code: str = ""
     parts: ProblemParts | None = None
+    quotes: Sequence[str] | None = None
 
     @classmethod
     def of(cls, problem: StatusProblem) -> Finding:
@@ -54,6 +57,7 @@ class Finding:
             nodes=list(problem.nodes),
             code=str(problem.code),
             parts=ProblemParts.of(problem) if has_parts else None,
+            quotes=None if problem.quotes is None else list(problem.quotes),
         )
 
     @property
@@ -62,7 +66,7 @@ class Finding:
         sent = Problem(self.code, self.summary, self.reason, self.advice)
         if self.parts is not None:
             sent = self.parts.problem_with_text(str(sent)) or sent
-        return StatusProblem(self.code, sent.summary, sent.cause, sent.advice, self.nodes)
+        return StatusProblem(self.code, sent.summary, sent.cause, sent.advice, self.nodes, self.quotes)
 
     def __str__(self) -> str:
         return str(self.problem)
@@ -74,8 +78,16 @@ def problems_of(health: object) -> list[StatusProblem]:
         return []
     if listed := health.get("findings"):
         return [typed_json.decode(Finding, item).problem for item in listed]
-    from_text = older_nodes.split_health(str(health.get("text")))
-    return [StatusProblem("", read_message(summary), read_message(reason)) for summary, reason in from_text]
+    from_text = older_texts.split_health(str(health.get("text")))
+    return [StatusProblem("", read_message(summary), read_message(cause), quotes=None) for summary, cause in from_text]
+
+
+def causes_of(problem: Problem) -> Iterator[str]:
+    """Yield a problem's cause, and each deeper one."""
+    if problem.cause:
+        yield str(problem.cause)
+    if isinstance(problem.cause, Problem):
+        yield from causes_of(problem.cause)
 
 
 def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
@@ -95,8 +107,17 @@ def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
         if key not in merged:
             is_repeated = any(str(problem.advice) == str(other.advice) for other in merged.values())
             merged[key] = replace(problem, cause=cause, advice="" if is_repeated else problem.advice)
-        merged[key] = replace(merged[key], nodes=sorted({*merged[key].nodes, *problem.nodes}))
+        merged[key] = _standing_for(merged[key], problem)
     return list(merged.values())
+
+
+def _standing_for(merged: StatusProblem, problem: StatusProblem) -> StatusProblem:
+    """Add to a merged problem the nodes and the texts of `problem`, which it replaces."""
+    nodes = sorted({*merged.nodes, *problem.nodes})
+    if merged.quotes is None or problem.quotes is None:
+        return replace(merged, nodes=nodes, quotes=None)
+    quotes = {*merged.quotes, *problem.quotes, *causes_of(problem)} - {str(merged.cause)}
+    return replace(merged, nodes=nodes, quotes=sorted(quotes))
 
 
 def _own_cause(problem: StatusProblem, problems: Sequence[StatusProblem]) -> Text | Problem:
@@ -116,7 +137,7 @@ def _without_deeper_cause(cause: Text | Problem, stated: str) -> Text | Problem:
     if isinstance(cause, Problem):
         deeper = "" if str(cause.cause) == stated else _without_deeper_cause(cause.cause, stated)
         return replace(cause, cause=deeper)
-    shorter = older_nodes.without_cause(str(cause), stated)
+    shorter = older_texts.without_cause(str(cause), stated)
     return cause if shorter == str(cause) else read_message(shorter)
 
 

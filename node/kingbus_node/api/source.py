@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Literal
 
+from kingbus_node.api.problem_parts import ProblemParts
+from kingbus_node.util import older_texts
 from kingbus_node.util.problems import Text
+from kingbus_node.util.suggestions import Suggestion
 
 
 class WaitsFor(StrEnum):
@@ -26,6 +29,11 @@ class WayToContinue:
 
     text: Text
     command: str
+    command_words: Sequence[str] | None = None
+
+    @property
+    def typed_command(self) -> Suggestion | str:
+        return _typed_command(self.command, self.command_words)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +46,18 @@ class MissingTransactions:
     reused: str
     save: str
     ways: Sequence[WayToContinue]
+    save_words: Sequence[str] | None = None
+
+    @property
+    def typed_save(self) -> Suggestion | str:
+        return _typed_command(self.save, self.save_words)
+
+
+def _typed_command(line: str, words: Sequence[str] | None) -> Suggestion | str:
+    """Return a command of Kingbus as a `Suggestion`, and that of another program as its command line."""
+    if words is None:
+        return older_texts.read_command(line)
+    return Suggestion(tuple(words)) if words else line
 
 
 StateName = Literal["connected", "connecting", "stopped", "refused"]
@@ -82,6 +102,7 @@ class Source:
     commits_wait_for: WaitsFor | None = None
     commit_stall_seconds: float | None = None
     standby_session: bool | None = None
+    error_parts: ProblemParts | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from kingbus_node.util.older_texts import may_have_commands, read_message
 from kingbus_node.util.problems import Message
 from kingbus_node.util.server_text import cut_older_text
-from kingbus_node.util.stored_messages import may_have_commands, read_message
 from kingbus_node.util.suggestions import Suggestion
 
 TYPED_JSON: Final = "application/vnd.kingbus.typed+json"

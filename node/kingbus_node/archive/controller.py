@@ -33,8 +33,8 @@ from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ArchiveGap, Changes, Metadata, Part, StoredArchive
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Text
-from kingbus_node.util.stored_messages import read_message
 
 logger = logging.getLogger(__name__)
 

@@ -25,8 +25,8 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.stored_messages import read_message
 
 _NO_BINLOGS: Final = "the binlogs that follow it are missing, or in cold storage"
 _MAX_SKEW: Final = 60.0  # seconds by which the clocks of two machines may differ

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.cluster import Health
-from kingbus_node.api.findings import StatusProblem, merge, problems_of, shorten, summarize
+from kingbus_node.api.findings import StatusProblem, causes_of, merge, problems_of, shorten, summarize
 from kingbus_node.cli.output import printable, text
-from kingbus_node.util import older_nodes, typed_json
+from kingbus_node.util import older_texts, typed_json
 from kingbus_node.util.problems import Problem, Text
 
 _FIRST_LINE: Final = 110
@@ -44,38 +44,57 @@ class HealthLines:
         summary = summarize([_rendered(problem) for problem in problems]) if problems else shorten(self.text)
         self.headline = f"{self.state.capitalize()}: {summary}"
         self.details = [line for line in map(printable, problems) if line != summary]
-        self._printed = "; ".join(map(_as_shown, problems))
+        self._stated = _StatedFacts(problems)
 
     def join_unprinted(self, reasons: Iterable[Text | Problem]) -> str:
         """Join `reasons` for a later row of the status, without the problems and causes that were already printed."""
         shown = []
         for reason in reasons:
-            problem = _as_problem(reason)
-            new = self._without_printed_cause(problem)
-            if not self._was_printed(problem) and not self._was_printed(new):
+            if (new := self._stated.new_part_of(reason)) is not None:
                 shown.append(new)
-                self._printed += f"; {_as_shown(reason)}"
+                self._stated.add(reason)
         return "; ".join(map(_as_shown, shown))
 
-    def _without_printed_cause(self, problem: Problem) -> Problem:
-        """Follow a problem's causes, and leave out the first one that was printed, with all deeper ones."""
-        if self._was_printed(problem.cause):
-            return replace(problem, cause="")
-        return replace(problem, cause=self._without_printed_cause(_as_problem(problem.cause)))
 
-    def _was_printed(self, fact: Text | Problem) -> bool:
-        """Return whether a problem or a cause was printed as whole clauses, not just as a part of one."""
-        clauses = _as_shown(fact)
-        return not clauses or bool(re.search(rf"(?:^|[:;] ){re.escape(clauses)}(?:$|[:;.] )", self._printed))
+class _StatedFacts:
+    """The problems and causes that the status has stated so far.
+
+    A problem names the texts that it includes. Those of an older node do not, so they have to be searched.
+    """
+
+    def __init__(self, problems: Sequence[StatusProblem]) -> None:
+        self._facts = {
+            fact for one in problems for fact in (str(one.summary), *causes_of(one), *map(str, one.quotes or ()))
+        }
+        has_older = any(one.quotes is None for one in problems)
+        self._older_text = "; ".join(map(_as_shown, problems)) if has_older else ""
+
+    def add(self, reason: Text | Problem) -> None:
+        self._facts.add(str(reason))
+        if isinstance(reason, Problem):
+            self._facts.update(causes_of(reason))
+        if self._older_text:
+            self._older_text += f"; {_as_shown(reason)}"
+
+    def new_part_of(self, reason: Text | Problem) -> Text | Problem | None:
+        """Return `reason` without the causes that were stated, or None if nothing of it is new."""
+        new = self._without_stated_cause(reason)
+        return None if self._has(reason) or self._has(new) else new
+
+    def _without_stated_cause(self, reason: Text | Problem) -> Text | Problem:
+        """Follow a problem's causes, and leave out the first one that was stated, with all deeper ones."""
+        if self._older_text and not isinstance(reason, Problem):
+            reason = older_texts.read_problem(_as_shown(reason))  # splitting would turn its commands into text
+        if not isinstance(reason, Problem) or not reason.cause:
+            return reason
+        return replace(reason, cause="" if self._has(reason.cause) else self._without_stated_cause(reason.cause))
+
+    def _has(self, fact: Text | Problem) -> bool:
+        return not fact or str(fact) in self._facts or older_texts.states(self._older_text, _as_shown(fact))
 
 
 def _as_shown(fact: Text | Problem) -> str:
     return printable(fact, lines=True)
-
-
-def _as_problem(reason: Text | Problem) -> Problem:
-    """Split a text into its causes. It is rendered first, because splitting would turn its commands into text."""
-    return reason if isinstance(reason, Problem) else older_nodes.read_problem(_as_shown(reason))
 
 
 def _rendered(problem: StatusProblem) -> StatusProblem:

@@ -42,11 +42,11 @@ from kingbus_node.cli.output import (
 )
 from kingbus_node.cli.replicas import add_connected
 from kingbus_node.cli.standby import standby_rows, takeover_rows
+from kingbus_node.cli.typed import spelling
 from kingbus_node.util import problems
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
-from kingbus_node.util.stored_messages import read_message
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.suggestions import Suggestion, suggest
 
 
 @click.command()
@@ -214,10 +214,10 @@ def missing_rows(source: Source) -> dict[str, str]:
     rows = {
         "Missing": f"{counted(missing.count, 'transaction')} on {missing.endpoint}: {text(missing.gtids)}",
         **({"Reused": f"for other transactions there: {missing.reused}"} if missing.reused else {}),
-        "Save them": _as_typed(missing.save),
+        "Save them": _format_command(missing.typed_save),
     }
     for number, way in enumerate(missing.ways, 1):
-        rows |= {f"Option {number}": text(way.text), f"Command {number}": _as_typed(way.command)}
+        rows |= {f"Option {number}": text(way.text), f"Command {number}": _format_command(way.typed_command)}
     return rows
 
 
@@ -390,6 +390,5 @@ def _format_storage(storage: Storage) -> str:
     )
 
 
-def _as_typed(command: str | None) -> str:
-    """Spell a command that a node reports in a field of its own, and not within a message."""
-    return text(read_message(f"`{command}`"))[1:-1] if command else "-"
+def _format_command(command: Suggestion | str) -> str:
+    return text(spelling().command(command) if isinstance(command, Suggestion) else command)

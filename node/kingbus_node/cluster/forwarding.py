@@ -30,8 +30,8 @@ from kingbus_node.util import audit, typed_json
 from kingbus_node.util.adapters import adapter, to_json_value
 from kingbus_node.util.audit import AuditEntry, Result
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import AnyCause, Message, Problem, Text
-from kingbus_node.util.stored_messages import read_message
 
 logger = logging.getLogger(__name__)
 

@@ -141,9 +141,9 @@ class LeaderTerm:
             self._terms.refresh()
         self.check()
         if needs_space and self._raft.storage.low_on_space:
-            raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
+            raise NoSpaceError(NO_SPACE, cause="this node's disk is full")
         if needs_space and self._leadership.quorum_lacks_space():
-            raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
+            raise NoSpaceError(NO_SPACE, cause="the disks of too many other nodes are full")
 
     def _fail_owner(self, error: StoreError) -> ConsensusFailedError:
         """Stop the Raft loop after a log failure, so that this node stops leading. Return the error to raise."""

@@ -15,7 +15,7 @@ from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.transport.handshake import RefusedError
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import ConsensusError, RaftError
-from kingbus_node.util import older_nodes
+from kingbus_node.util import older_texts
 from kingbus_node.util.problems import Message
 
 logger = logging.getLogger(__name__)
@@ -64,7 +64,7 @@ def call(
             except OSError as error:
                 raise NoResponseError(f"lost the connection to {member.name}: {error}") from error
     except RefusedError as error:  # other refusals are temporary: the peer is busy, or does not know this node yet
-        refusal = UnsupportedRequestError if older_nodes.refuses_stream_kind(str(error)) else RpcError
+        refusal = UnsupportedRequestError if older_texts.refuses_stream_kind(str(error)) else RpcError
         raise refusal(Message(f"{member.name} refused the request: ", error)) from error
     except (OSError, RaftError) as error:
         raise RpcError(f"cannot reach {member.name}", cause=error) from error

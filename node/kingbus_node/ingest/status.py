@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from kingbus_node.api.problem_parts import ProblemParts
 from kingbus_node.api.source import (
     Source,
     SourceRetention,
@@ -32,6 +33,7 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         endpoint=str(status.endpoint),
         state=_source_state(status, state, is_leader=is_leader),
         error=current.error,
+        error_parts=None if current.problem is None else ProblemParts.of(current.problem),
         semi_sync=current.semi_sync,
         lag_seconds=current.lag_seconds,
         file=None if state.file is None else state.file.source_name,

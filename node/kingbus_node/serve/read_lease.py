@@ -25,7 +25,7 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.store.log import Log
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Problem, Text
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -64,6 +64,10 @@ class ReadLease(Background):
 
     def unready_reason(self) -> Text | None:
         """Return why this node may not serve, as a status message, or None if it may."""
+        reason = self.typed_unready_reason()
+        return reason.message if isinstance(reason, Problem) else reason
+
+    def typed_unready_reason(self) -> Text | Problem | None:
         blocked = self._consensus.ineligible_reason
         if blocked is not None:
             return blocked
@@ -71,15 +75,17 @@ class ReadLease(Background):
         if age <= self._duration:
             return None
         if age == math.inf or not self._caught_up_at:  # 0 is the host's boot time, long before the node started
-            return Message("this node has not caught up with a quorum yet", self._lag_suffix())
-        return Message(f"this node was last caught up with a quorum {age:.1f} s ago", self._lag_suffix())
+            summary = "this node has not caught up with a quorum yet"
+        else:
+            summary = f"this node was last caught up with a quorum {age:.1f} s ago"
+        return Problem("not_caught_up", summary, self._why_behind())
 
-    def _lag_suffix(self) -> Text:
+    def _why_behind(self) -> Text:
         waiting = self._consensus.waiting_for
         if waiting is not None:
-            return Message(": ", waiting)
+            return waiting
         missing = self._consensus.known_commit_index - self._consensus.commit_index
-        return f": it is {missing} entries behind" if missing > 0 else ""
+        return f"it is {missing} entries behind" if missing > 0 else ""
 
     def _run(self) -> None:
         while not self._stopping.wait(self._interval):

@@ -26,7 +26,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
-from kingbus_node.util.suggestions import Spelling, shell_words, suggest
+from kingbus_node.util.suggestions import Spelling, Suggestion, shell_words, suggest
 
 logger = logging.getLogger(__name__)
 
@@ -77,8 +77,16 @@ class MissingFinder:
         # Applied to one member of a Galera cluster, another's local write would stop the next change of member too.
         if gap.reused == "" and not other_members_domains(executed_from_json(info.flavor, error.missing), info):
             ways.insert(0, _apply(gap.file, state, info, dumps))
-        save = Spelling().command(suggest("binlogs export --missing --to", gap.file))
-        return MissingTransactions(str(dumps.endpoint), gap.gtids, gap.count, gap.reused or "", save, tuple(ways))
+        save = suggest("binlogs export --missing --to", gap.file)
+        return MissingTransactions(
+            endpoint=str(dumps.endpoint),
+            gtids=gap.gtids,
+            count=gap.count,
+            reused=gap.reused or "",
+            save=Spelling().command(save),
+            save_words=save.words,
+            ways=tuple(ways),
+        )
 
     def _find_reused(self, missing: str, info: SourceInfo, dumps: ExtraDumps) -> str | None:
         """Ask a MySQL server once for each gap: a further reuse would make the gap smaller."""
@@ -104,7 +112,8 @@ class MissingFinder:
             text += " They never get the source's transactions that have reused GTIDs."
         elif gap.reused:
             text += " A replica with gtid_strict_mode stops at the first reused number."
-        return WayToContinue(text, _switch(info, "--force"))
+        switch = _switch(info, "--force")
+        return WayToContinue(text, Spelling().command(switch), switch.words)
 
 
 def _numbered_from(state: LogState, info: SourceInfo) -> MariadbState:
@@ -162,15 +171,15 @@ def _apply(file: str, state: LogState, info: SourceInfo, dumps: ExtraDumps) -> W
             f"{shell_words(file)} first."
         )
     if source_identity(state) == info.identity:  # its files now differ from the log's
-        text += f" Then run {_switch(info)}."
+        text += f" Then run {Spelling().command(_switch(info))}."
     else:
         text += " The cluster then continues by itself."
     server = shell_words(f"--host={dumps.endpoint.host}", f"--port={dumps.endpoint.port}")
     # With comments, the client of MySQL 8.4 stops at CREATE TABLE … AS SELECT.
     client = f"{dialect.client_programs[0]} --binary-mode --skip-comments"
-    return WayToContinue(text, f"{dialect.binlog_program} {shell_words(file)} | {client} {server}")
+    return WayToContinue(text, f"{dialect.binlog_program} {shell_words(file)} | {client} {server}", command_words=())
 
 
-def _switch(info: SourceInfo, *options: str) -> str:
+def _switch(info: SourceInfo, *options: str) -> Suggestion:
     """Return the command that switches to the refused server, and keeps the other endpoints."""
-    return Spelling().command(suggest("source switch", *info.endpoints, *options))
+    return suggest("source switch", *info.endpoints, *options)

@@ -38,7 +38,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import in_thread
 
@@ -217,7 +217,7 @@ class SourceReader:
             self._rechecked.add(error.file)
             return True
         except NoSpaceError as error:
-            self._fail(SourceState.CONNECTING, error, cause=Cause.NO_SPACE)
+            self._fail(SourceState.CONNECTING, error.problem, cause=Cause.NO_SPACE)
             self._stopped.wait(_FREE_SPACE_INTERVAL)
             return True
         except Refused as error:
@@ -273,13 +273,14 @@ class SourceReader:
     def _fail(
         self,
         state: SourceState,
-        reason: Exception | Text,
+        reason: Exception | Text | Problem,
         missing: str | None = None,
         cause: Cause | None = None,
         lacked: MissingTransactions | None = None,
     ) -> None:
         if not self._stopped.is_set():  # otherwise `stop` is the cause
-            self.tracker.record_failure(state, Message(reason) or type(reason).__name__, missing, cause, lacked)
+            error = reason if isinstance(reason, Problem) else Message(reason) or type(reason).__name__
+            self.tracker.record_failure(state, error, missing, cause, lacked)
 
     def _commit_pending(self) -> None:
         """Wait for all proposals to commit and cancel any open transaction, so that the end of the log is known."""

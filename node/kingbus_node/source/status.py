@@ -18,7 +18,7 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.entry_builder import IngestCounters
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.wire.compression import UNCOMPRESSED
 
 logger = logging.getLogger(__name__)
@@ -45,6 +45,7 @@ class SourceStatus:
     state: SourceState  # REFUSED if any endpoint is refused
     endpoint: Address
     error: Text | None = None  # the last error of each endpoint; None while connected
+    problem: Problem | None = None  # `error` in parts, if it is one failure that was recorded so
     missing: str | None = None  # the GTIDs that caused a refusal
     cause: Cause | None = None
     version: str | None = None
@@ -105,6 +106,7 @@ class _Health:
     missing: str | None = None
     cause: Cause | None = None
     missing_transactions: MissingTransactions | None = None
+    problem: Problem | None = None
     connection: ActiveDump | None = None  # while CONNECTED
 
 
@@ -154,12 +156,13 @@ class StatusTracker:
     def record_failure(
         self,
         state: SourceState,
-        text: Text,
+        error: Text | Problem,
         missing: str | None,
         cause: Cause | None,
         missing_transactions: MissingTransactions | None = None,
     ) -> None:
         """Record why the current endpoint failed, and log it unless it failed in the same way before."""
+        text = error.message if isinstance(error, Problem) else error
         failure = _Health(state, text, missing, cause, missing_transactions)
         before = self._failures.get(self.endpoint)
         if before is None or (before.state, before.error) != (state, text):
@@ -175,6 +178,7 @@ class StatusTracker:
             next((item.missing for item in refused if item.missing), None),
             next((item.cause for item in refused if item.cause), cause),
             next((item.missing_transactions for item in refused if item.missing_transactions), None),
+            error if isinstance(error, Problem) and len(errors) <= 1 else None,
         )
 
     def record_source(self, info: SourceInfo) -> None:
@@ -253,6 +257,7 @@ class StatusTracker:
         return SourceStatus(
             state=health.state,
             error=health.error,
+            problem=health.problem,
             missing=health.missing,
             cause=health.cause,
             missing_transactions=health.missing_transactions,

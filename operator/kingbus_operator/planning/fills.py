@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from kingbus_node.util.stored_messages import read_message
+from kingbus_node.util.older_texts import read_last_error
 from kingbus_operator.api.types import AutoFill, Json
 from kingbus_operator.build.common import Inputs, digest, manifest, with_metadata
 from kingbus_operator.build.configmap import address
@@ -175,12 +175,10 @@ def _error(job: JobView) -> str:
         for one in (*dig_list(pod, "status", "initContainerStatuses"), *dig_list(pod, "status", "containerStatuses")):
             ended = dig(one, "state", "terminated")
             if code := dig(ended, "exitCode"):
-                log = "\n" + str(dig(ended, "message") or "").strip()
-                text = log.rpartition("\nError: " if "\nError: " in log else "\n")[2]
+                text = read_last_error(str(dig(ended, "message") or ""))
                 if code != 1 or not text:
                     text = f"its pod ended with code {code} ({dig(ended, 'reason')})"
-                spelt = as_written(read_message(text))  # a log has only text
-                return " ".join(spelt.split())[:_MAX_ERROR_LENGTH].rstrip(".")
+                return " ".join(as_written(text).split())[:_MAX_ERROR_LENGTH].rstrip(".")
     return "its pod was deleted or evicted"
 
 

@@ -15,8 +15,8 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import FilePosition, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message
-from kingbus_node.util.stored_messages import read_message
 
 
 def source_of(node: NodeProcess) -> tuple[str, str]:

@@ -34,6 +34,7 @@ HEALTHY = replace(STATUS, members=THREE)
 FOLLOWER = replace(
     HEALTHY, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None)
 )
+DISK_IS_FULL = Problem("NoSpaceError", NO_SPACE, "this node's disk is full")
 REFUSED = Source("db:3306", "refused", "it has purged what comes next", False, None, None, None)
 WAITING = replace(STATUS.source, commit_wait_seconds=4.0, commits_wait_for=WaitsFor.ACKNOWLEDGEMENT)
 OTHER = ". If another server is the source now, run `kingbus source switch HOST:PORT`"
@@ -127,7 +128,11 @@ CASES: list[tuple[Status, str, str]] = [
         replace(
             HEALTHY,
             source=replace(
-                REFUSED, state="connecting", cause=Cause.NO_SPACE, error=f"{NO_SPACE}: this node's disk is full"
+                REFUSED,
+                state="connecting",
+                cause=Cause.NO_SPACE,
+                error=str(DISK_IS_FULL),
+                error_parts=ProblemParts.of(DISK_IS_FULL),
             ),
         ),
         "degraded",

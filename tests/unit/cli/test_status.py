@@ -9,16 +9,18 @@ from unit.admin.fakes import REPLICA, STATUS, FakeNode
 from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
+from kingbus_node.admin.health import assess
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.api.cluster import Health
-from kingbus_node.api.failover import Protection
+from kingbus_node.api.failover import NextFailover, Protection
 from kingbus_node.api.findings import Finding, StatusProblem
 from kingbus_node.api.problem_codes import ProblemCode
-from kingbus_node.api.source import Source
-from kingbus_node.cli.status import report
+from kingbus_node.api.problem_parts import ProblemParts
+from kingbus_node.api.source import MissingTransactions, Source, WayToContinue
+from kingbus_node.cli.status import missing_rows, report
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE
 from kingbus_node.failover.protection import Reason
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.suggestions import suggest
 
 NO_KEY = (
@@ -81,6 +83,39 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
     assert "Protected no" in rows
     assert not any(row.startswith("Cannot lead") for row in rows)
     assert sum(row.count("its disk is full") for row in rows) == 1
+
+
+def assessed_rows(now):
+    return [" ".join(line.split()) for line in report(replace(now, verdict=assess(now))).plain.splitlines()]
+
+
+def test_rows_omit_reasons_that_a_problem_has_shortened_or_put_into_its_advice():
+    blocked = NextFailover("blocked", "Kingbus will not fail over automatically: db2 is down", reason="db2 is down")
+    protected = Protection("unprotected", ["cannot poll db: timed out", "db3 is behind", "db2 is down"])
+    source = replace(REFUSED, state="connecting", error="timed out")
+    rows = assessed_rows(replace(STATUS, source=source, protected=protected, next_failover=blocked))
+    assert "Protected no" in rows
+    printed = " ".join(rows)
+    assert [printed.count(text) for text in ("timed out", "cannot poll db", "db3 is behind", "db2 is down")] == [1] * 4
+
+
+def test_ready_row_omits_the_cause_that_a_problem_states():
+    reason = Problem("not_caught_up", "not caught up", "node-2 is away")
+    unready = replace(STATUS, ready=False, reasons=[str(reason)], reason_parts=[ProblemParts.of(reason)])
+    rows = assessed_rows(replace(unready, quorum=False, waiting_for="node-2 is away"))
+    assert "Ready no (not caught up)" in rows
+    assert not any(row.startswith("Waiting") for row in rows)
+
+
+@pytest.mark.parametrize("has_words", [True, False], ids=["this release", "older release"])
+def test_commands_for_missing_transactions_are_spelt_for_the_plugin(monkeypatch, has_words):
+    monkeypatch.setenv(PLUGIN_OPTIONS_VARIABLE, "")
+    pipeline = "mysqlbinlog a.binlog | mysql"
+    way = WayToContinue("Keep them.", pipeline, () if has_words else None)
+    words = ("binlogs", "export", "--to", "a b") if has_words else None
+    missing = MissingTransactions("db:3306", "0-1-8", 1, "", "kingbus binlogs export --to 'a b'", [way], words)
+    rows = missing_rows(replace(REFUSED, missing_transactions=missing))
+    assert (rows["Save them"], rows["Command 1"]) == ("kubectl kingbus binlogs export --to 'a b'", pipeline)
 
 
 def test_failover_time_is_shown_if_it_is_known():

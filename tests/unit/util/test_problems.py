@@ -8,8 +8,8 @@ import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Problem, ProblemError
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 STATUS = suggest("status")

@@ -16,8 +16,8 @@ from kingbus_node.jobs.recovery.restore.plan import NothingToDoPlan, RestorePlan
 from kingbus_node.jobs.recovery.restore.verify_backup import VerificationResult
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import counted
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 
 _HELP: Final = "docs/tasks/verify-a-backup.md#if-a-verification-fails"

@@ -35,7 +35,7 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.cli.typed import spelling
-from kingbus_node.util import older_nodes
+from kingbus_node.util import older_texts
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import interruptible
@@ -184,7 +184,7 @@ def _free_disk(client: AdminClient, to: str | None, before: float | None, *, dry
     try:
         return client.purge(to, before, dry_run=dry_run, keep_archived=True)
     except AdminError as error:
-        if not older_nodes.refuses_field(str(error), "keep_archived"):
+        if not older_texts.refuses_field(str(error), "keep_archived"):
             raise
         raise click.ClickException(
             f"{client.url} runs an older version without --keep-archived, so nothing was deleted: upgrade that node"

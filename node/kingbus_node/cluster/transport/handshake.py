@@ -16,7 +16,7 @@ from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address, is_ip_address
-from kingbus_node.util.stored_messages import read_message
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.threads import in_thread
 from kingbus_node.util.tls_errors import clear_tls_errors
 

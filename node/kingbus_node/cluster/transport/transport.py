@@ -31,7 +31,7 @@ from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.eviction import choose_eviction
-from kingbus_node.util.older_nodes import DIALING_TOO, UNKNOWN_STREAM_KIND
+from kingbus_node.util.older_texts import DIALING_TOO, UNKNOWN_STREAM_KIND, is_dialing_too
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls
@@ -386,7 +386,7 @@ class Transport:
         try:
             remote = handshake.receive_hello(connection, deadline)
         except RefusedError as error:
-            if str(error) == DIALING_TOO:
+            if is_dialing_too(str(error)):
                 raise _BusyError(DIALING_TOO) from error
             raise
         if remote.sender != address:
