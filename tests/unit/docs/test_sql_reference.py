@@ -72,8 +72,8 @@ Refused for lack of privileges (error 1227), like `SET GLOBAL`:
 
 ## System variables
 
-A node answers with its source's values. The leader reads them every {interval:g} seconds and whenever it connects,
-and stores them in the log. Values that could hold a secret, a path, an account or an address are NULL.
+A node answers with its source's values, which can be {interval:g} seconds old. Values that could hold a secret, a path,
+an account or an address are NULL.
 
 These variables describe the node instead:
 
@@ -99,36 +99,25 @@ These describe the cluster's files, with or without pass-through. A node reports
 | `binlog_expire_logs_seconds` | `storage.retention.max_age`. Files are purged earlier if they exceed `max_bytes`. |
 | `expire_logs_days` | The same in days. MySQL 5: whole days, at least 1. MySQL 8.0: 0. |
 | `max_binlog_total_size`, `binlog_space_limit` | `storage.retention.max_bytes`. |
-| `binlog_expire_logs_auto_purge` | `ON`. |
-| `slave_connections_needed_for_purge` | 0. |
-| `binlog_encryption`, `encrypt_binlog` | `OFF`. |
-| `log_bin_basename`, `log_bin_index` | The base name of the served files, without a directory. |
 
-A limit of 0 means that there is none. With an archive, the limits on age and size are 0, because nodes also serve the
-archived files. Deleting those by hand or on a schedule does not change the values.
+With an archive, these are 0, which means no limit, even if you expire the archived files.
 
 ### Session variables
 
 | variable | effect on a node |
 |---|---|
-| `net_write_timeout` | How long a client may stop reading. 60 seconds by default, at most {net:,}. |
-| `net_read_timeout` | How long a client may leave a command unfinished, with the same default and limit. |
-| `wait_timeout` | How long a session may be idle. At most {wait:,} seconds, which is the default. |
-| `time_zone` | Applies to `NOW()` and `PURGE ... BEFORE`. `SYSTEM` is the source's current UTC offset. |
-| `sql_mode`, `autocommit` | The greeting and the status flags report them. `NO_BACKSLASH_ESCAPES` applies to strings. |
-| `sql_select_limit` | Applies to `SELECT`, `SHOW VARIABLES` and `SHOW STATUS`. |
-| `max_statement_time` (MariaDB) | Applies to `SHOW BINLOG EVENTS`, `SHOW BINARY LOGS` and `SHOW VARIABLES`. |
+| `net_write_timeout`, `net_read_timeout` | 60 seconds by default, and at most {net:,}. |
+| `wait_timeout` | At most {wait:,} seconds, which is the default. |
+| `time_zone`, `sql_select_limit`, `max_statement_time` | They apply to the node's own statements. |
+| `sql_mode`, `autocommit` | Only `NO_BACKSLASH_ESCAPES` has an effect. |
 | `character_set_client`, `character_set_results` | Text is not converted. UCS-2, UTF-16 and UTF-32 are refused. |
 | session-only ones, such as `timestamp` | Changing them is refused, except for `gtid_next` and `sql_log_bin`. |
-| all others | They can be set and read back. They concern tables, of which a node has none. |
-
-A timeout above its limit is reduced to the limit, with warning 1292.
+| all others | They can be set and read back, but have no effect. |
 
 ## Limits
 
 - A node has no tables. Dumps and CDC snapshots need [query pass-through](../explanations/pass-through.md).
-- A node accepts `SET SESSION` for some variables that are global only, and parses statements in the same way for every
-  `sql_mode`. Like a server, it refuses `SET max_allowed_packet` and variables that the source lacks.
+- A node accepts `SET SESSION` for some variables that are global only.
 - `PURGE BINARY LOGS BEFORE` takes the time zone `SYSTEM` as the source's current UTC offset, also for dates before a
   change of daylight saving time.
 """
