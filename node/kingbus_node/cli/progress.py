@@ -55,7 +55,7 @@ class Progress(Observer):
 
     def check_interrupt(self, seconds: float = 0.0) -> None:
         if self._signal.wait(seconds):
-            raise OperationError(f"interrupted. {self._again}", Reason.INTERRUPTED)
+            raise OperationError("interrupted", Reason.INTERRUPTED, advice=self._again)
 
     def progress(self, what: str, done: int, total: int, unit: str = "") -> None:
         self.check_interrupt()

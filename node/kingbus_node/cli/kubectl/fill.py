@@ -65,8 +65,9 @@ class _Fill:
             return True
         if not (self._is_running or fill.donor or request.keeps_data or self._has_archive):
             raise OperationError(
-                "the cluster has no archive, and so no backups. To copy a running server instead, give --from",
+                "the cluster has no archive, and so no backups",
                 Reason.BACKUP,
+                advice="To copy a running server instead, give --from",
             )
         options = {one.name: getattr(fill, one.name) or None for one in fields(fill)}
         options |= {"user": account.user, "node_ca": account.ca or None}

@@ -140,7 +140,7 @@ class JobRunner:
                 if ended and (is_read or ended["exitCode"] >= 128):  # the log of an evicted pod is gone
                     break
                 if ended and self._pod():  # otherwise the Job was deleted
-                    raise KubectlError(f"cannot read the Job's log: see `{self._hint('logs')}`")
+                    raise KubectlError("cannot read the Job's log", advice=f"see `{self._hint('logs')}`")
                 time.sleep(_POLL_INTERVAL)
                 if not (pod := self._pod()) or (pod["status"]["phase"] == "Failed" and "terminated" not in _state(pod)):
                     self.delete()
@@ -259,7 +259,8 @@ class JobRunner:
             fsync_directory(copy.parent)  # the Job is about to delete the original
         except (OSError, subprocess.CalledProcessError) as error:
             raise KubectlError(
-                f"cannot copy {copy.name} from the Job to this machine, and the Job waits until it is copied: {error}"
+                f"cannot copy {copy.name} from the Job to this machine, and the Job waits until it is copied",
+                cause=error,
             ) from error
         self._reply(pod, f"{file}.kept", str(copy))
 
@@ -273,7 +274,7 @@ class JobRunner:
         try:
             return self._kubectl.run(*_shell(pod, *script))
         except KubectlError as error:
-            raise KubectlError(f"cannot send the reply that the Job is waiting for: {error}") from error
+            raise KubectlError("cannot send the reply that the Job is waiting for", cause=error) from error
 
 
 def _shell(pod: str, *script: str) -> list[str]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.external_servers import external_servers, withheld_from
 from kingbus_node.config.schema import SourceTls
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import DEFAULT_FILE, DEFAULT_LOGIN, Login
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
@@ -69,6 +69,6 @@ def _read(secrets: Secrets, name: str, key: str) -> bytes:
     try:
         return secrets.values(name)[key]
     except KubectlError as error:
-        raise OperationError(problem, cause=error, advice=_ADVICE) from error
+        raise OperationError(problem, Reason.CONFIGURATION, cause=error, advice=_ADVICE) from error
     except KeyError:
-        raise OperationError(problem, cause="it does not exist", advice=_ADVICE) from None
+        raise OperationError(problem, Reason.CONFIGURATION, cause="it does not exist", advice=_ADVICE) from None
