@@ -55,7 +55,7 @@ from kingbus_operator.shell import pod_status
 from kingbus_operator.shell.jobs import read_job, stalled_backup_jobs
 from kingbus_operator.shell.refused_pods import refused_pods
 from kingbus_operator.shell.server_set import read_server_set
-from kingbus_operator.shell.source_services import server_pods, source_services
+from kingbus_operator.shell.source_services import list_selected_pods, server_pods, source_services
 
 _OVERDUE_SECONDS = 60.0
 """Seconds past a pod's grace period after which its kubelet is presumed to be down."""
@@ -111,6 +111,7 @@ async def observe(
     stalled_jobs = await _stalled_backups(api, cluster, objects.get(("CronJob", names.backup)), now)
     own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
     foreign_claims = [body for body in claim_bodies if _is_foreign(body, labels)]
+    selected_pods = await list_selected_pods(api, cluster.namespace, services)
     observed = Observed(
         objects=objects,
         pods=pods,
@@ -137,9 +138,8 @@ async def observe(
         fill_job=await read_job(api, cluster.namespace, names.fill) if cluster.spec.source.auto_fill else None,
         cluster_id=cluster.cluster_id,
         source_services=services,
-        # Pods in other namespaces are left out: the cluster's owner may have no right to see them.
-        server_pods=await server_pods(api, [one for one in services if one.namespace == cluster.namespace]),
-        server_set=await read_server_set(api, cluster, now),
+        server_pods=server_pods(selected_pods),
+        server_set=await read_server_set(api, cluster, selected_pods, now),
     )
     certificates = Certificates(ca, tls) if ca or tls else None
     return Observation(observed, certificates, admin.get("token"), targets, admin.get(READ_TOKEN))

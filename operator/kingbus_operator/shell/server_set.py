@@ -9,6 +9,7 @@ from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import ServerSetPodView, ServerSetView, dig, dig_list, number
 from kingbus_operator.shell import pod_status
+from kingbus_operator.shell.source_services import PodsBySelector
 
 _REVISION_LABEL: Final = "controller-revision-hash"
 _DIGEST_LABEL: Final = "kingbus.io/template"
@@ -16,8 +17,11 @@ _DEFAULT_CONTAINER: Final = "kubectl.kubernetes.io/default-container"
 _MAX_PODS: Final = 64  # a tenant chooses the StatefulSet, and all clusters share the operator
 
 
-async def read_server_set(api: Api, cluster: Cluster, now: datetime) -> ServerSetView | None:
-    """Return the StatefulSet, or None if the spec names none or it does not exist. Raises ApiError."""
+async def read_server_set(api: Api, cluster: Cluster, listed: PodsBySelector, now: datetime) -> ServerSetView | None:
+    """Return the StatefulSet, or None if the spec names none or it does not exist. Raises ApiError.
+
+    Its pods are listed only if `listed` lacks them. The servers' Service usually has the same selector.
+    """
     if (update := cluster.spec.source.rolling_update) is None:
         return None
     body = await api.get("StatefulSet", cluster.namespace, update.stateful_set)
@@ -25,7 +29,8 @@ async def read_server_set(api: Api, cluster: Cluster, now: datetime) -> ServerSe
         return None
     labels = dig(body, "spec", "selector", "matchLabels")
     selector = labels if isinstance(labels, dict) else {}
-    pods = await api.list("Pod", cluster.namespace, selector, prefix=f"{update.stateful_set}-")
+    if (pods := listed.get(tuple(sorted(selector.items())))) is None:
+        pods = await api.list("Pod", cluster.namespace, selector, prefix=f"{update.stateful_set}-")
     return server_set_view(body, pods, now)
 
 

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import Final
+from typing import Final, TypeAlias
 
-from kingbus_operator.api.types import Cluster
+from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.observed import ServerPodView, SourceServiceView, dig, dig_list
 
 _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _MAX_PODS: Final = 64
 _MAX_ALIASES: Final = 3  # how many ExternalName Services are followed: they may form a loop
+
+PodsBySelector: TypeAlias = Mapping[tuple[tuple[str, str], ...], list[Json]]
+"""Lists of pods, by the sorted labels that have selected them."""
 
 
 async def source_services(api: Api, cluster: Cluster, domain: str) -> list[SourceServiceView]:
@@ -27,10 +30,18 @@ async def source_services(api: Api, cluster: Cluster, domain: str) -> list[Sourc
     return [service for service in found if service is not None]
 
 
-async def server_pods(api: Api, services: Sequence[SourceServiceView]) -> list[ServerPodView]:
-    """Return the running pods that these Services select. Raises ApiError."""
-    selections = sorted({(service.namespace, service.selector) for service in services if service.selector})
-    bodies = [body for namespace, selector in selections for body in await api.list("Pod", namespace, dict(selector))]
+async def list_selected_pods(api: Api, namespace: str, services: Sequence[SourceServiceView]) -> PodsBySelector:
+    """List the pods that these Services select in the cluster's namespace. Raises ApiError.
+
+    Pods in other namespaces are left out: the cluster's owner may have no right to see them.
+    """
+    selectors = sorted({one.selector for one in services if one.selector and one.namespace == namespace})
+    return {selector: await api.list("Pod", namespace, dict(selector)) for selector in selectors}
+
+
+def server_pods(selected: PodsBySelector) -> list[ServerPodView]:
+    """Return those of the selected pods that are running."""
+    bodies = [body for listed in selected.values() for body in listed]
     pods = [
         ServerPodView(
             namespace=str(dig(body, "metadata", "namespace")),

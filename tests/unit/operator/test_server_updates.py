@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from unit.operator.failover_model import FailoverCluster, server
@@ -10,7 +13,9 @@ from unit.operator.model import disruptive, spec
 from unit.operator.statuses import condition
 
 from kingbus_operator.planning.actions import RestartPod
-from kingbus_operator.shell.server_set import server_set_view
+from kingbus_operator.planning.observed import SourceServiceView
+from kingbus_operator.shell.server_set import read_server_set, server_set_view
+from kingbus_operator.shell.source_services import list_selected_pods
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 RUNNING = {"state": {"running": {}}, "started": True}
@@ -251,3 +256,17 @@ def test_pod_of_another_owner_is_left_alone(database):
         "status": {"phase": "Failed"},
     }
     assert database.restarted() == 1
+
+
+@pytest.mark.parametrize(("service_selector", "lists"), [((("app", "db"),), 1), ((("role", "db"),), 2), ((), 1)])
+def test_pods_are_listed_once_if_the_service_and_the_statefulset_select_alike(database, service_selector, lists):
+    database.statefulset["spec"]["selector"] = {"matchLabels": {"app": "db"}}
+    api = SimpleNamespace(
+        get=AsyncMock(return_value=database.statefulset), list=AsyncMock(return_value=list(database.pods.values()))
+    )
+    cluster = database.world.wanted.cluster
+    service = SourceServiceView("db-0.db", cluster.namespace, "db", False, False, service_selector)
+    listed = asyncio.run(list_selected_pods(api, cluster.namespace, [service]))
+    found = asyncio.run(read_server_set(api, cluster, listed, NOW))
+    assert [pod.name for pod in found.pods] == ["db-0", "db-1", "db-2"]
+    assert api.list.await_count == lists
