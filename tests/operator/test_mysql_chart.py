@@ -12,12 +12,13 @@ import pytest
 import yaml
 from compatibility.versions import export_folder
 from cryptography import x509
+from support.errors import refused
 from support.kube.helm_hooks import run_helm, run_job
 from support.kube.shell import KubeShell
 from support.paths import ROOT
 from support.tools import helm
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
@@ -214,7 +215,7 @@ def test_job_waits_for_the_upgrade_that_it_prints_and_never_patches_the_spec(she
             assert spec_of(shell, "blc/orders") == before
 
     def follow_advice(change):
-        with pytest.raises(OperationError) as stop:
+        with refused(Reason.CONFIGURATION) as stop:
             run(change)
         shell.run(f"{printed_upgrade(stop.value)} --no-hooks")  # the Secrets exist
         run(change)

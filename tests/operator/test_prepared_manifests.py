@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
 import yaml
 from click.testing import CliRunner
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from support.errors import refused
 from support.kube.api import Namespace
 from support.kube.shell import KubeShell
 from support.manual.documents import blocks
@@ -18,7 +18,7 @@ from support.servers.stock import StockServer
 from kingbus_node.cli import main
 from kingbus_node.config.loader import load, parse
 from kingbus_node.dbserver.client.auth_plugins import parse_keys
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
@@ -117,7 +117,7 @@ def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
             rollout.apply()
 
     shell.run("kubectl apply -f cluster/kubernetes; cp -r cluster/kubernetes outdated")
-    with pytest.raises(OperationError, match="orders was changed meanwhile"):
+    with refused(Reason.BUSY, naming="orders"):
         replace(meanwhile="kubectl scale blc orders --replicas=5")
     before = spec()
     replace(dry_run=True)

@@ -12,12 +12,13 @@ import pytest
 import yaml
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from support.errors import refused
 from support.kube.api import minimal_cluster
 from support.kube.operator_account import operator_account
 from support.kube.shell import KubeShell
 
 from kingbus_node.binlog.filtering.tables import TableFilter
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets
@@ -149,7 +150,7 @@ def test_rotation_is_resumed_from_the_cluster_and_spares_owned_secrets(orders: O
     before = orders.state()
     with orders.open() as rollout:
         account, user, token = select_secrets(find_secrets(rollout.files), ["kingbus", "repl", "token"])
-        assert ("Vault main" in user.obstacle, "orders-admin" in token.obstacle) == (True, True)
+        assert ("Vault main" in str(user.obstacle), "orders-admin" in str(token.obstacle)) == (True, True)
         change = SecretChange(account, ChangePhase.ACCEPTING, b"first", b"second")
         RotationProgress(rollout.files, dry_run=False).begin([change])
     with orders.open() as rollout:
@@ -161,7 +162,7 @@ def test_rotation_is_resumed_from_the_cluster_and_spares_owned_secrets(orders: O
         progress.forget_old([change])
         progress.end([change])
         add_user(rollout.files, "cdc", UserOptions())
-        with pytest.raises(OperationError, match="Secret users belongs to Vault main"):
+        with refused(Reason.CONFIGURATION, naming=["Secret users", "Vault main"]):
             rollout.apply()
     assert orders.state() == before | {"source": {"username": b"kingbus", "password": b"second"}}
 
@@ -170,7 +171,7 @@ def test_refusal_names_the_secret_instead_of_its_temporary_file(orders: Orders) 
     def refuse() -> None:
         with orders.open() as rollout:
             files = rollout.files
-            raise OperationError(f"correct {files.home / files.config.source.password_file}. Then go on")
+            raise OperationError(f"correct {files.home / files.config.source.password_file}. Then go on", Reason.FILE)
 
     with pytest.raises(OperationError, match=r"^correct the key password of Secret source\. Then go on$"):
         refuse()

@@ -59,8 +59,9 @@ class JobContext:
         """The settings with which the archive is read. Raises OperationError and ConfigError."""
         if (config := self.cluster.archive_config()) is None:
             raise OperationError(
-                "found no archive settings. Run `. cluster/env`, or give --config with a node's configuration file",
+                "found no archive settings",
                 Reason.BACKUP,
+                advice="Run `. cluster/env`, or give --config with a node's configuration file",
             )
         return config
 

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 from support.clients.constant_logins import accepts, denied_logins, log_denied_logins
+from support.errors import refused
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -186,14 +187,13 @@ def test_password_policy_applies_to_the_new_password(pair: Pair):
 @pytest.mark.long(but="mysql-8.4")
 def test_check_refuses_a_wrong_file_and_a_weak_dba(pair: Pair):
     pair.create(pair.source, "changed", pair.plugins[0], b"By-hand-1")
-    with pytest.raises(OperationError) as refusal, pair.change("changed", pair.source):
+    with refused(Reason.ACCOUNT), pair.change("changed", pair.source):
         pass
-    assert refusal.value.reason is Reason.ACCOUNT
 
     pair.create(pair.source, "guarded", pair.plugins[0])
     monitor = "SLAVE MONITOR" if pair.is_mariadb else "REPLICATION CLIENT"
     pair.source.sql(UNLOGGED, "CREATE USER dba", f"GRANT SELECT, PROCESS, {monitor} ON *.* TO dba")
-    with pytest.raises(OperationError, match="lacks CREATE USER"), pair.change("guarded", pair.source, dba="dba"):
+    with refused(Reason.PRIVILEGES, naming="lacks CREATE USER"), pair.change("guarded", pair.source, dba="dba"):
         pass
     pair.source.sql(UNLOGGED, "GRANT CREATE USER ON *.* TO dba")  # as on a managed service
     with pair.change("guarded", pair.source, dba="dba") as change:

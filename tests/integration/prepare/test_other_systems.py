@@ -13,7 +13,7 @@ from support.servers.stock import StockServer, option_lines
 from kingbus_node.cli import main
 from kingbus_node.cli.job import WORK_LEFT
 from kingbus_node.config.loader import load
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
@@ -113,7 +113,7 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
     source.restart_with("replica_parallel_workers = 4\ninit_replica = 'DO 0'\n")
 
     def time_out(*_):
-        raise OperationError("a transaction did not end")
+        raise OperationError("a transaction did not end", Reason.BUSY)
 
     with monkeypatch.context() as patch:
         patch.setattr(GtidChange, "run", time_out)

@@ -6,12 +6,13 @@ from contextlib import closing
 
 import pymysql
 import pytest
+from support.errors import refused
 from support.servers.providers import ADMIN_PASSWORD, ADMIN_USER, CLOUD_SQL, OLD_RDS, imitate
 from support.servers.query_accounts import set_up_account, source_account
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.filtering.tables import TableFilter
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
@@ -61,9 +62,8 @@ def test_grants_follow_the_filter_on_source_and_replica(pool, release):
         unlogged(source, "INSTALL SONAME 'simple_password_check'")  # then it refuses a hash
 
     unlogged(replica, f"CREATE USER {USER}")
-    with pytest.raises(OperationError) as refusal:
+    with refused(Reason.ACCOUNT):
         set_up_account(source, USER, PASSWORD, NARROW, candidates=[replica], is_new=True)
-    assert refusal.value.reason is Reason.ACCOUNT
     unlogged(replica, f"DROP USER {USER}")
 
     gaps = set_up_account(source, USER, PASSWORD, NARROW, candidates=[replica], is_new=True)
@@ -89,7 +89,7 @@ def test_grants_follow_the_filter_on_source_and_replica(pool, release):
 
     source.sql(f"GRANT SELECT (id) ON hr.pay TO {USER}")
     with source_account(source, USER, PASSWORD) as account:
-        assert "hr.pay" in account.find_leak(TableFilter(("shop.orders",)))
+        assert "hr.pay" in str(account.find_leak(TableFilter(("shop.orders",))))
         assert account.is_ours()
         account.drop()
     wait_caught_up(source, replica)
@@ -153,13 +153,13 @@ def test_no_view_or_merge_table_shows_a_hidden_row(pool, release):
 
     source.sql("CREATE VIEW joined.later AS SELECT id FROM hr.pay")
     with source_account(source, USER, PASSWORD) as account:  # as for an account that is only checked
-        assert "joined.later" in account.find_leak(TableFilter.parse(tables))
+        assert "joined.later" in str(account.find_leak(TableFilter.parse(tables)))
     set_up_account(source, USER, PASSWORD, tables)
     assert readable(source, ["joined.own", "joined.later"]) == {"joined.own"}
 
     source.sql("CREATE SQL SECURITY INVOKER VIEW united.safe AS SELECT id FROM hr.pay")
     with source_account(source, USER, PASSWORD) as account:
-        assert account.find_leak(TableFilter.parse(tables)) == ""
+        assert account.find_leak(TableFilter.parse(tables)) is None
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", pytest.param("mysql-5.7", marks=pytest.mark.long)])
@@ -168,7 +168,7 @@ def test_source_that_ignores_case_and_audits_logins(pool, release):
     create_tables(source)
     source.sql("CREATE TABLE hr.logins (id INT)", "SET GLOBAL init_connect = 'INSERT INTO hr.logins VALUES (1)'")
     tables = {"include": ["SHOP.*", "My_DB.*"], "exclude": ["Shop.CARDS"]}
-    with pytest.raises(OperationError, match="init_connect needs"):
+    with refused(Reason.LOGIN, naming="init_connect needs"):
         set_up_account(source, USER, PASSWORD, tables)
     with source_account(source, USER, PASSWORD) as account:
         assert account.is_ours()
@@ -179,7 +179,7 @@ def test_source_that_ignores_case_and_audits_logins(pool, release):
         account.plan(TableFilter.parse(tables))
         account.create()
         assert source.sql("SHOW BINARY LOGS") == logged
-        assert account.find_leak(TableFilter.parse(tables)) == ""
+        assert account.find_leak(TableFilter.parse(tables)) is None
     assert readable(source) == {"shop.orders", "my_db.a"}
 
 

@@ -27,5 +27,5 @@ def set_up_account(source, user, password, tables=None, **options):
     with source_account(source, user, password, **options) as account:
         gaps = account.plan(parsed)
         account.create()
-        assert account.find_leak(parsed) == ""
+        assert account.find_leak(parsed) is None
         return gaps

@@ -7,13 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from support.errors import refused
 from support.manual.installed import contents
 from support.manual.shell import MACHINES
 
 from kingbus_node.api.cluster import Member
 from kingbus_node.cli import main
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.cluster_files.apply import ineffective, machine
 from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
 from kingbus_node.jobs.cluster_files.apply.difference import FileDifference, HostRecord, compare, digest
@@ -184,7 +185,7 @@ def test_key_of_the_ca_or_another_host_is_never_sent(tmp_path, key):
         write_private(tmp_path / name, f"the key {name}\n".encode())
     write_private(tmp_path / "a/kingbus.yaml", SOURCE)
     write_private(tmp_path / "a/bundle.pem", b"a certificate\n" + (tmp_path / key).read_bytes())
-    with pytest.raises(OperationError, match=f"{key}, as bundle.pem"):
+    with refused(Reason.CONFIGURATION, naming=[key, "bundle.pem"]):
         Delivery(ClusterFiles(tmp_path), "a", machine=None).inspect()
 
 
@@ -217,5 +218,5 @@ def test_edit_that_drops_the_current_source_is_refused_before_any_host_gets_it(t
         check_source_stays_listed([SimpleNamespace(name="one", host="one", status=leader, files=files)])
 
     check("db2")
-    with pytest.raises(OperationError, match="the current source db2:3306"):
+    with refused(Reason.CONFIGURATION, naming="db2:3306"):
         check("bd2")

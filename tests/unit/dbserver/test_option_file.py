@@ -6,8 +6,9 @@ import codecs
 from pathlib import Path
 
 import pytest
+from support.errors import refused
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.option_file import CLIENT_GROUPS, OptionFile, format_client_options
 
@@ -84,7 +85,7 @@ def test_tls_options_of_both_flavours_give_the_mode(read, options: str, mode: st
     ],
 )
 def test_bad_file_is_refused_by_name_without_its_content(read, tmp_path: Path, content: str) -> None:
-    with pytest.raises(OperationError, match=r"my\.cnf") as caught:
+    with refused(Reason.FILE, naming="my.cnf") as caught:
         read(content.format(path=tmp_path / "my.cnf"))
     assert "s3cret" not in str(caught.value)
 
@@ -129,7 +130,7 @@ def test_login_without_password_names_the_likely_cause_instead_of_a_new_account(
 def test_only_the_default_file_may_be_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     assert Login.read(None).password == b""
-    with pytest.raises(OperationError):
+    with refused(Reason.FILE):
         Login.read(tmp_path / ".my.cnf")
     (tmp_path / ".my.cnf").write_text("[client]\npassword=home\n")
     assert Login.read(None).password == b"home"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from support.errors import refused
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.changes.given_password import read_given_password
 
 
@@ -16,6 +17,6 @@ def test_password_is_read_as_an_editor_saved_it(tmp_path):
 @pytest.mark.parametrize("content", [b"", b"secret ", b"secret\xe9", b"secret\x1b[A", b"secret" * 43])
 def test_unusable_password_is_refused_and_not_shown(tmp_path, content):
     (file := tmp_path / "password").write_bytes(content)
-    with pytest.raises(OperationError) as refusal:
+    with refused(Reason.FILE) as refusal:
         read_given_password(file)
     assert "secret" not in str(refusal.value).replace(str(file), "")

@@ -6,8 +6,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support.errors import refused
 
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets, shortest_name
@@ -91,7 +92,7 @@ def test_owners_that_share_a_file_or_an_account_change_together(directory: Path)
     }
     assert select_secrets(secrets, ["twin"]) == select_secrets(secrets, ["repl"])
     assert len(select_secrets(secrets, ["cdc"])) == 2
-    with pytest.raises(OperationError, match="no user or account rpl"):
+    with refused(Reason.REQUEST, naming="rpl"):
         select_secrets(secrets, ["repl", "rpl"])
 
 
@@ -100,7 +101,7 @@ def test_users_of_a_directory_need_no_entry(directory: Path):
     (directory / "users").mkdir()
     (directory / "users/reader").write_text("reads")
     (secret,) = select_secrets(find_secrets(ClusterFiles(directory)), ["reader"])
-    assert (secret.files, secret.obstacle) == ((directory / "users/reader",), "")
+    assert (secret.files, secret.obstacle) == ((directory / "users/reader",), None)
 
 
 def test_both_are_valid_before_and_after_the_switch(directory: Path):
@@ -115,9 +116,9 @@ def test_repeat_finishes_with_the_same_secret(directory: Path, killed_at: int):
     with pytest.raises(Killed):
         Nodes(directory, killed_at=killed_at).rotate(b"new")
     before = contents(directory)
-    with pytest.raises(OperationError) as refusal:
+    with refused(Reason.UNFINISHED):
         Nodes(directory).rotate(b"another")
-    assert (refusal.value.reason, contents(directory)) == (Reason.UNFINISHED, before)
+    assert contents(directory) == before
 
     nodes = Nodes(directory)
     nodes.rotate()
@@ -129,7 +130,7 @@ def test_kept_secret_is_valid_until_it_is_discarded(directory: Path):
     nodes = Nodes(directory)
     (kept,) = nodes.rotate(b"new", old=OldSecret.LATER)
     assert nodes.states[-1] == ("new", {"old", "new"})
-    with pytest.raises(OperationError, match="kingbus passwords discard"):
+    with refused(Reason.UNFINISHED, naming="kingbus passwords discard"):
         Nodes(directory).rotate()
     rotation = nodes.rotation()
     rotation.discard([rotation.progress.find(kept)])
@@ -139,7 +140,7 @@ def test_kept_secret_is_valid_until_it_is_discarded(directory: Path):
 
 def test_node_of_an_earlier_release_needs_force(directory: Path):
     before = contents(directory)
-    with pytest.raises(OperationError, match="two cannot accept two passwords"):
+    with refused(Reason.SETTINGS, naming=["two", "--force"]):
         Nodes(directory, old_nodes=["two"]).rotate()
     assert contents(directory) == before
     Nodes(directory, old_nodes=["two"]).rotate(b"new", force=True)
@@ -158,9 +159,9 @@ def test_old_password_stays_valid_while_a_node_does_not_list_its_readers(directo
     nodes = PartlySilentNodes(directory)
     (kept,) = nodes.rotation().rotate(select_secrets(find_secrets(nodes.files), ["repl"]), None)
     before, rotation = contents(directory), nodes.rotation()
-    with pytest.raises(OperationError) as refusal:
+    with refused(Reason.IN_USE):
         rotation.discard([rotation.progress.find(kept)])
-    assert (refusal.value.reason, contents(directory)) == (Reason.IN_USE, before)
+    assert contents(directory) == before
 
     rotation = nodes.rotation(force=True)
     rotation.discard([rotation.progress.find(kept)])
@@ -177,6 +178,6 @@ def test_new_read_token_does_not_revive_one_that_was_withdrawn(directory: Path):
 
 def test_read_token_is_not_added_for_nodes_that_would_restart(directory: Path):
     before = contents(directory)
-    with pytest.raises(OperationError, match="Upgrade the nodes first"):
+    with refused(Reason.OLD_RELEASE):
         add_read_token(Nodes(directory, old_nodes=["one"]), Impatient(), None)
     assert contents(directory) == before

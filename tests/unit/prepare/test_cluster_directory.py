@@ -12,12 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from support.errors import refused
 from support.manual.installed import contents
 
 from kingbus_node.cli import main
 from kingbus_node.config.loader import ConfigError, load, read_document
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.cluster_files import host_copy
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.serve.users import load_users
@@ -199,7 +200,7 @@ def test_conflict_is_refused_and_both_edits_stay(cluster):
     run(cluster, "sed -i s/1d/2d/ kingbus.yaml; sed -i s/1d/3d/ b/kingbus.yaml")
     run(cluster, "printf x > repl.password; printf y > c/repl.password")
     before = contents(cluster)
-    with pytest.raises(OperationError, match=r"storage.scrub .*/b/kingbus.yaml\n.*/c/repl.password .*\nNothing was"):
+    with refused(Reason.CONFIGURATION, naming=["storage.scrub", "/b/kingbus.yaml", "/c/repl.password"]):
         ClusterFiles(cluster).write()
     for command in (["config", "apply"], ["config", "check"], ["setup", "a", "--to", str(cluster)]):
         result = CliRunner().invoke(main, command, env={"KINGBUS_CLUSTER_DIR": str(cluster)})

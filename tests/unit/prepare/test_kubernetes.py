@@ -128,7 +128,7 @@ def test_error_names_the_secret_in_place_of_a_temporary_file():
 
     def fail():
         with SpecRollout(SimpleNamespace(get=get), "orders", lambda: None).read() as files:
-            cause = OperationError(f"{files.config.source.password_file} is wrong")
+            cause = OperationError(f"{files.config.source.password_file} is wrong", Reason.FILE)
             advice = Message(f"Correct {files.directory}/kingbus.yaml, and run ", suggest("status"))
             raise OperationError("cannot log in", Reason.ACCOUNT, cause=cause, advice=advice)
 

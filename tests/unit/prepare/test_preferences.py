@@ -6,8 +6,9 @@ from functools import partial
 from unittest.mock import MagicMock
 
 import pytest
+from support.errors import refused
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.changes.candidates.add import AddCandidateRequest, add_candidate
 from kingbus_node.jobs.changes.candidates.preferences import Preferences, remove_preferences, set_preferences
 from kingbus_node.jobs.cluster_files.check import check_files
@@ -77,8 +78,8 @@ def test_check_warns_of_a_server_that_is_not_managed(files):
     assert any("manual_only names db2:3306" in warning for warning in check_files(files.config).warnings)
 
 
-@pytest.mark.parametrize(("reads_only", "refusal"), [(False, "the release on b knows no"), (True, "never promoted")])
-def test_preferences_are_refused_before_any_change(files, reads_only, refusal):
+@pytest.mark.parametrize(("reads_only", "naming"), [(False, "release on b "), (True, "--priority")])
+def test_preferences_are_refused_before_any_change(files, reads_only, naming):
     context = MagicMock()
     context.client.status.return_value.is_standby = False
     deployment = context.cluster.change.return_value.__enter__.return_value
@@ -87,6 +88,6 @@ def test_preferences_are_refused_before_any_change(files, reads_only, refusal):
         name: MagicMock(**{"status.return_value.supports_placement": name == "a"}) for name in "ab"
     }
     request = AddCandidateRequest(SERVER, FillOptions(), reads_only=reads_only, preferences=Preferences(priority=1))
-    with pytest.raises(OperationError, match=refusal):
+    with refused(Reason.SETTINGS, naming=naming):
         add_candidate(context, request)
     assert files.changes == {}

@@ -131,9 +131,9 @@ class ReplicaChannel:
         """Start replicating; on MariaDB, up to the position `until`. Raises OperationError if a filter is left."""
         if not self._is_default and (left := self.filters()):
             raise OperationError(
-                f"cannot turn off the filter replicate_{', replicate_'.join(left).lower()} on "
-                f"{self._session.address}. Restart the server without replication filters",
+                f"cannot turn off the filter replicate_{', replicate_'.join(left).lower()} on {self._session.address}",
                 Reason.SETTINGS,
+                advice="Restart the server without replication filters",
             )
         if self._session.dialect.may_skip_cascades:  # the server may have just restarted, as after a clone
             self._session.run(LOAD_CASCADES, timeout=STOP_TIMEOUT)

@@ -23,7 +23,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings, SourceTls, TlsMode
 from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.option_file import (
     CLIENT_GROUPS,
     SQL_CLIENT_GROUPS,
@@ -96,12 +96,14 @@ class ClientProgram:
         """Return the first of the programs that is in PATH. Raises OperationError."""
         path = next(filter(None, map(shutil.which, names)), None)
         if path is None:
-            raise OperationError(f"found no {' or '.join(names)} in PATH. Install the server's client programs")
+            raise OperationError(
+                f"found no {' or '.join(names)} in PATH", Reason.PROGRAM, advice="Install the server's client programs"
+            )
         try:
             command = [path, "--no-defaults", "--version"]
             text = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
         except (OSError, subprocess.SubprocessError) as error:
-            raise OperationError(f"cannot run {path}", cause=error) from error
+            raise OperationError(f"cannot run {path}", Reason.PROGRAM, cause=error) from error
         number = re.search(r"\b(?:Ver|Distrib|from) (\d+)\.(\d+)\.(\d+)", text)
         flavor = Flavor.MARIADB if "-MariaDB" in text else Flavor.MYSQL
         return cls(path, flavor, tuple(map(int, number.groups())) if number else ())
@@ -147,9 +149,17 @@ class Login:
         options = _last_values(contents.options(groups))
         unused = "" if options.get("password") else _describe_unused(contents, groups)
         if path is not None and not options:
-            raise OperationError(f"{file} has no options in a [client] group: put user= and password= there{unused}")
+            raise OperationError(
+                f"{file} has no options in a [client] group",
+                Reason.FILE,
+                advice=f"put user= and password= there{unused}",
+            )
         if "password" in options and options["password"] is None:
-            raise OperationError(f"{file}: password has no value, and Kingbus does not ask for one. Write password=…")
+            raise OperationError(
+                f"{file}: password has no value, and Kingbus does not ask for one",
+                Reason.FILE,
+                advice="Write password=…",
+            )
         used = contents.groups_with("user", "password") & groups or {"client"}
         return cls(
             options.get("user") or _system_user(),
@@ -320,14 +330,18 @@ def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
     unsupported = _UNSUPPORTED if ca else (*_UNSUPPORTED, "ssl-capath")
     for name in unsupported:
         if options.get(name):
-            raise OperationError(f"{file}: Kingbus does not support {name}. Use an option file with ssl-ca instead")
+            raise OperationError(
+                f"{file}: Kingbus does not support {name}", Reason.FILE, advice="Use an option file with ssl-ca instead"
+            )
     mode = _tls_mode(options, file, has_ca=ca is not None, has_cert=cert is not None)
     if mode == "disabled":
         return SourceTls(mode="disabled")
     if mode.startswith("verify") and ca is None:
         system = ssl.get_default_verify_paths().cafile or ""
         if not system or mode == "verify-ca":  # anybody can get a certificate from a public authority
-            raise OperationError(f"{file}: the server's certificate cannot be verified without ssl-ca. Add it")
+            raise OperationError(
+                f"{file}: the server's certificate cannot be verified without ssl-ca", Reason.FILE, advice="Add it"
+            )
         ca = Path(system)
     return SourceTls.model_validate({"mode": mode, "ca": ca, "cert": cert, "key": key})
 
@@ -340,7 +354,7 @@ def _tls_mode(options: dict[str, str | None], file: Path, *, has_ca: bool, has_c
         mode = (options["ssl-mode"] or "").lower().replace("_", "-")
         if mode not in get_args(TlsMode):
             modes = ", ".join(mode.upper().replace("-", "_") for mode in get_args(TlsMode))
-            raise OperationError(f"{file}: expected ssl-mode to be one of {modes}")
+            raise OperationError(f"{file}: expected ssl-mode to be one of {modes}", Reason.FILE)
         return mode
     if enabled is False:
         return "disabled"
@@ -357,5 +371,5 @@ def _switch(options: dict[str, str | None], name: str, file: Path) -> bool | Non
         return None
     value = _SWITCHES.get((options[name] or "1").lower())
     if value is None:
-        raise OperationError(f"{file}: expected {name} to be ON or OFF")
+        raise OperationError(f"{file}: expected {name} to be ON or OFF", Reason.FILE)
     return value

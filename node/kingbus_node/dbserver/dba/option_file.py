@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import text_files
 
 CLIENT_GROUPS: Final = frozenset(("client", "client-server", "client-mariadb"))
@@ -50,7 +50,7 @@ class OptionFile:
         for group, (name, value), where in self._entries:
             if group in groups:
                 if not re.fullmatch(r"[\w.-]+", name):
-                    raise OperationError(f"{where}: expected an option in the form name=value")
+                    raise OperationError(f"{where}: expected an option in the form name=value", Reason.FILE)
                 yield name, value
 
     def groups_with(self, *names: str) -> set[str]:
@@ -66,15 +66,19 @@ class OptionFile:
                 continue
             if line[0] == "!":
                 if depth == _MAX_DEPTH:
-                    raise OperationError(f"{where}: the option files include one another. Remove the !include")
+                    raise OperationError(
+                        f"{where}: the option files include one another", Reason.FILE, advice="Remove the !include"
+                    )
                 for included in _included(line, where):
                     self._include(included, depth + 1)
             elif line[0] == "[":
                 if "]" not in line:
-                    raise OperationError(f"{where}: expected ] after the group's name")
+                    raise OperationError(f"{where}: expected ] after the group's name", Reason.FILE)
                 group = line[1 : line.index("]")].strip(_SPACE).lower()
             elif group is None:
-                raise OperationError(f"{where}: expected a group, such as [client], before the first option")
+                raise OperationError(
+                    f"{where}: expected a group, such as [client], before the first option", Reason.FILE
+                )
             else:
                 self._entries.append(_Entry(group, _parse_option(line), where))
 
@@ -98,21 +102,25 @@ def _lines(path: Path) -> list[str]:
         if b"\0" in data:  # UTF-16 without a mark, or the encrypted .mylogin.cnf
             raise text_files.NotTextError
     except OSError as error:
-        raise OperationError(f"cannot read the option file {path}: {error.strerror}") from error
+        raise OperationError(
+            f"cannot read the option file {path}", Reason.FILE, cause=error.strerror or error
+        ) from error
     return re.split(r"\r\n|\r|\n", data.decode(errors="surrogateescape"))
 
 
 def _included(line: str, where: str) -> list[Path]:
     match = _DIRECTIVE.fullmatch(line)
     if match is None:
-        raise OperationError(f"{where}: expected !include FILE or !includedir DIRECTORY")
+        raise OperationError(f"{where}: expected !include FILE or !includedir DIRECTORY", Reason.FILE)
     path = Path(match[2]).expanduser()
     if match[1] == "include":
         return [path]
     try:
         return sorted(file for file in path.iterdir() if file.suffix == ".cnf")
     except OSError as error:
-        raise OperationError(f"{where}: cannot read the directory {path}: {error.strerror}") from error
+        raise OperationError(
+            f"{where}: cannot read the directory {path}", Reason.FILE, cause=error.strerror or error
+        ) from error
 
 
 def _parse_option(line: str) -> Option:

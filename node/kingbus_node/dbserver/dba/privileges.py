@@ -107,7 +107,9 @@ def privilege_refusal(
     else:  # it is the source or a replica, whose accounts must stay equal
         remedy = f"run on the source: {grant};"
     problem = f"{user} lacks {', '.join(missing)} on {address}{because}"
-    return OperationError(f"{problem}. Use another account, or as an administrator {remedy}", Reason.PRIVILEGES)
+    return OperationError(
+        f"{problem}", Reason.PRIVILEGES, advice=f"Use another account, or as an administrator {remedy}"
+    )
 
 
 def _without_harmless_revokes(grants: Grants, job: Job) -> Grants:

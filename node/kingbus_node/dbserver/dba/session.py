@@ -102,8 +102,9 @@ class DbaSession(Executor):
         if is_refused and (provider := read_provider(self.connection)):  # no GRANT would help
             raise OperationError(
                 f"{self.address} is run by {provider}, which lets no account replace a server's accounts, set its "
-                "GTIDs or change its replication. Use a server of your own, and copy what you need from there",
+                "GTIDs or change its replication",
                 Reason.PRIVILEGES,
+                advice="Use a server of your own, and copy what you need from there",
             )
         check_privileges(self.grants, self.dialect, job, self.login.user, self.address)
         if job & (Job.FILL | Job.REWIND) and read_drained(self.connection):
@@ -161,23 +162,24 @@ class DbaSession(Executor):
             holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{PROVISION_LOCK}'), IS_USED_LOCK('{name}'))")
             holder = holder or str(min(others, default=""))
             raise OperationError(
-                f"another Kingbus command is working on {self.address}, as connection {holder}. Wait for it, or if "
-                f"its machine is gone, run KILL {holder}",
+                f"another Kingbus command is working on {self.address}, as connection {holder}",
                 Reason.BUSY,
+                advice=f"Wait for it, or if its machine is gone, run KILL {holder}",
             )
 
     def _statement_lock(self, name: str) -> StatementLock:
         if name == PROVISION_LOCK:  # the nodes and the connections of a load look for the named lock itself
             raise OperationError(
                 f"{self.address} forbids GET_LOCK, as a member of a Galera cluster may, and this command needs it on "
-                "the server that it changes. Use a server outside the group",
+                "the server that it changes",
                 Reason.IN_USE,
+                advice="Use a server outside the group",
             )
         if not self.grants.has("PROCESS"):
             raise OperationError(
-                f"{self.address} forbids GET_LOCK, so {self.login.user} needs PROCESS to see other Kingbus commands. "
-                f"Use another account, or as an administrator run: {self.grants.statement(['PROCESS'])};",
+                f"{self.address} forbids GET_LOCK, so {self.login.user} needs PROCESS to see other Kingbus commands",
                 Reason.PRIVILEGES,
+                advice=f"Use another account, or as an administrator run: {self.grants.statement(['PROCESS'])};",
             )
         new = StatementLock(self.connection, lambda: self.login.connect(self.address), name)
         return self._statement_locks.setdefault(name, new)
@@ -187,9 +189,9 @@ class DbaSession(Executor):
         for lock in self._statement_locks.values():  # a named lock ends only with the session
             if not lock.is_held():
                 raise OperationError(
-                    f"the connection that held this command's lock on {self.address} was ended. Run the same command "
-                    "again to continue",
+                    f"the connection that held this command's lock on {self.address} was ended",
                     Reason.BUSY,
+                    advice="Run the same command again to continue",
                 )
             statement = lock.prefix + statement
         self.run(statement, timeout=timeout)

@@ -23,6 +23,8 @@ Settings = dict[str, str]
 _GIB: Final = str(1 << 30)
 _WORKERS: Final = 4
 _ER_SLAVE_CONFIGURATION: Final = 1794
+_LIFT_SUPER_READ_ONLY: Final = "SET GLOBAL super_read_only = 'OFF'"
+_RESTORE_SUPER_READ_ONLY: Final = "SET GLOBAL super_read_only = 'ON'"
 GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
 
 _EXACT: Final = {
@@ -125,8 +127,8 @@ def _signature(session: DbaSession, variables: Variables) -> Settings:
 
 def check_fixed_settings(session: DbaSession, variables: Variables, source: SourceVariables | None, at: int) -> None:
     """Raise OperationError for a setting that only a restart can change. `at`: when `source` was read, in Unix time."""
-    if problem := next(_fixed_problems(session, variables, source, at), None):
-        raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
+    if refusal := next(_fixed_setting_refusals(session, variables, source, at), None):
+        raise refusal
 
 
 def has_system_zone_of(session: DbaSession, source: SourceVariables, at: int) -> bool:
@@ -144,29 +146,34 @@ def change(session: DbaSession, wanted: Mapping[str, str], *, persist: bool = Fa
 
 
 def run_while_read_only(session: DbaSession, *statements: str) -> None:
-    """Run statements that write, lifting super_read_only for just that long."""
+    """Run statements that write, lifting super_read_only for just that long.
+
+    All is sent as one batch, which the server finishes even if this process is killed.
+    """
     if session.variables().get("super_read_only") != "ON":
         session.run(*statements)
         return
-    lift, restore = (f"SET GLOBAL super_read_only = '{value}'" for value in ("OFF", "ON"))
     try:
-        session.run(lift, *statements, restore)
+        session.run(_LIFT_SUPER_READ_ONLY, *statements, _RESTORE_SUPER_READ_ONLY)
     except (QueryError, Refused):
-        session.run(restore)
+        session.run(_RESTORE_SUPER_READ_ONLY)
         raise
 
 
 @contextlib.contextmanager
 def without_super_read_only(session: DbaSession) -> Iterator[None]:
-    """Lift super_read_only for a block that needs more than the one batch of `run_while_read_only`."""
+    """Lift super_read_only for a block that must read between its writes.
+
+    A kill inside the block leaves it lifted, so prefer `run_while_read_only`.
+    """
     if session.variables().get("super_read_only") != "ON":
         yield
         return
-    session.run("SET GLOBAL super_read_only = 'OFF'")
+    session.run(_LIFT_SUPER_READ_ONLY)
     try:
         yield
     finally:
-        session.run("SET GLOBAL super_read_only = 'ON'")
+        session.run(_RESTORE_SUPER_READ_ONLY)
 
 
 def set_statements(current: Variables, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:
@@ -213,29 +220,41 @@ def _can_replicate(session: DbaSession) -> bool:
     return True
 
 
-def _fixed_problems(
+def _fixed_setting_refusals(
     session: DbaSession, variables: Variables, source: SourceVariables | None, at: int
-) -> Iterator[str]:
+) -> Iterator[OperationError]:
+    def refusal(fact: str, advice: str) -> OperationError:
+        return OperationError(f"{session.address} {fact}", Reason.SETTINGS, advice=advice)
+
     if not _can_replicate(session):
-        yield "was started without a server_id, or could not set up replication. Restart it with --server-id=1"
+        yield refusal(
+            "was started without a server_id, or could not set up replication", "Restart it with --server-id=1"
+        )
     skip_errors = variables.own_name("replica_skip_errors")
     if variables.get(skip_errors, "OFF") not in ("OFF", ""):
-        yield f"has {skip_errors}={variables[skip_errors]}, which hides lost changes. Restart it without that option"
+        yield refusal(
+            f"has {skip_errors}={variables[skip_errors]}, which hides lost changes", "Restart it without that option"
+        )
     if variables.get("secure_timestamp") == "YES":
-        yield "has secure_timestamp=YES, so it ignores the times of replayed statements. Restart it without that option"
+        yield refusal(
+            "has secure_timestamp=YES, so it ignores the times of replayed statements", "Restart it without that option"
+        )
     if source is None:
         return
     values = source.global_values
     names = values.get("lower_case_table_names")
     if names is not None and (names == 0) != (variables["lower_case_table_names"] == "0"):
-        yield f"treats the case of table names differently. Initialize a server with lower_case_table_names={names}"
+        yield refusal(
+            "treats the case of table names differently", f"Initialize a server with lower_case_table_names={names}"
+        )
     if values.get("partial_revokes") and variables.get("partial_revokes") == "OFF":
-        yield "would ignore the source's partial revokes. Run SET PERSIST partial_revokes = ON on it"
+        yield refusal("would ignore the source's partial revokes", "Run SET PERSIST partial_revokes = ON on it")
     logs_statements = values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW"
     if logs_statements and not _has_offset_of(session, source, at):
-        yield (
+        yield refusal(
             f"has the system time zone {variables['system_time_zone']}, so replayed statements would store other "
-            f"times than on the source, which has {values.get('system_time_zone')}. Restart it with that zone in TZ"
+            f"times than on the source, which has {values.get('system_time_zone')}",
+            "Restart it with that zone in TZ",
         )
 
 

@@ -91,7 +91,7 @@ def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDr
             return replace(result, state="stopped")
         outcome = "may still be drained" if request.undo else "is not fenced"
         cause = Message(error, "\nThe cluster could not do this either: ", why)
-        raise OperationError(f"{server} {outcome}", cause=cause) from error
+        raise OperationError(f"{server} {outcome}", Reason.STATEMENT, cause=cause) from error
     return result
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import text_files
 
 _MAX_BYTES: Final = 255  # as `serve.users` takes them
@@ -19,9 +19,9 @@ def read_given_password(file: Path) -> bytes:
     except (OSError, ValueError) as error:
         # An OSError says why the file cannot be read. A ValueError comes from decoding it.
         why = getattr(error, "strerror", "not text in UTF-8")
-        raise OperationError(f"{file}: expected a text file with the password: {why}") from None
+        raise OperationError(f"{file}: expected a text file with the password", Reason.FILE, cause=why) from None
     if problem := _why_unusable(password, text):
-        raise OperationError(f"the password in {file} {problem}. Correct it")
+        raise OperationError(f"the password in {file} {problem}", Reason.FILE, advice="Correct it")
     return password
 
 
@@ -29,7 +29,6 @@ def _why_unusable(password: bytes, text: str) -> str:
     """Return what is wrong with a password, which reads as `text`, or ''."""
     if len(password) > _MAX_BYTES:
         return f"is longer than {_MAX_BYTES} bytes"
-    # The password is empty, or has a line break, spaces or quotes that were probably not meant as part of it.
     if hint := text_files.password_hint(password):
         return hint
     if not text.isprintable():

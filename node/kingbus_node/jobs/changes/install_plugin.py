@@ -44,7 +44,9 @@ def install_server_plugin(context: JobContext, request: InstallPluginRequest) ->
 def _install_clone(session: DbaSession, *, accepts_risk: bool) -> bool:
     """Install the clone plugin, and return whether the server lacked it."""
     if not session.dialect.can_clone:
-        raise OperationError(f"{session.address} cannot be cloned: that needs MySQL 8.0.24 or newer", Reason.SETTINGS)
+        raise OperationError(
+            f"{session.address} cannot be cloned", Reason.SETTINGS, cause="that needs MySQL 8.0.24 or newer"
+        )
     if CLONE.name in loaded_plugins(session):
         return False
     _refuse_held_events(session)
@@ -58,7 +60,7 @@ def _refuse_held_events(session: DbaSession) -> None:
     is_held = variables.get("super_read_only") == "ON" and variables["event_scheduler"] == "ON"
     if is_held and list_events(session, "STATUS = 'ENABLED'"):
         raise OperationError(
-            f"{session.address} could run its scheduled events while super_read_only is lifted to install the plugin. "
-            "Turn its event_scheduler off for that time",
+            f"{session.address} could run its scheduled events while super_read_only is lifted to install the plugin",
             Reason.SETTINGS,
+            advice="Turn its event_scheduler off for that time",
         )

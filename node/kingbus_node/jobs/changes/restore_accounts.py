@@ -78,11 +78,13 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
     fallback = None if request.fallback_file is None else Login.read(request.fallback_file)
     with context.cluster.settings() as files, contextlib.ExitStack() as stack:
         if not files.exists:
-            raise OperationError(f"{files.directory} has no cluster. Run `. cluster/env`, or give --to")
+            raise OperationError(
+                f"{files.directory} has no cluster", Reason.CONFIGURATION, advice="Run `. cluster/env`, or give --to"
+            )
         settings = files.config.source
         if settings.failover.mode == "off":
             advice = Message("Run FLUSH PRIVILEGES on the source, and then ", mention("source prepare"))
-            raise OperationError("this command is for a cluster with failover", advice=advice)
+            raise OperationError("this command is for a cluster with failover", Reason.CONFIGURATION, advice=advice)
         repairs = []
         work_left: list[Text] = []
         for address in settings.servers:
@@ -161,7 +163,9 @@ def _confirm(context: JobContext, repairs: Sequence[_Repair]) -> None:
             "Until then, SHOW CREATE USER and SHOW GRANTS print the statements that create them again."
         )
         if not context.confirm("Put the grant tables into effect?"):
-            raise OperationError("nothing was changed. To go on without this question, add --yes")
+            raise OperationError(
+                "nothing was changed", Reason.NOT_CONFIRMED, advice="To go on without this question, add --yes"
+            )
 
 
 class _Repair:

@@ -20,6 +20,7 @@ from kingbus_node.jobs.cluster_files.files import (
     read_configuration,
     replicas_account,
 )
+from kingbus_node.jobs.cluster_files.layout import NO_HOST
 from kingbus_node.jobs.cluster_files.setup import haproxy
 from kingbus_node.jobs.cluster_files.setup.hosts import (
     SetupError,
@@ -123,7 +124,6 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         notes += [*files.notes, *(f"Warning: {warning}." for warning in placement_warnings(files))]
         if request.zones and set(known) - set(hosts):
             notes.append("The other hosts get the zones when you next apply the configuration.")
-        # There is a note if HAProxy's file has changed, or had to leave out an address.
         if haproxy_note := haproxy.write_configuration(files):
             notes.append(haproxy_note)
     return SetupResult(
@@ -214,7 +214,7 @@ def _take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
         info = check.check_source(connection, settings)
     prepared = ClusterFiles(directory)
     # Only the files that the configuration names go to the hosts. The directory may hold others.
-    written = {name: (directory / name).read_bytes() for name in prepared.named("")}
+    written = {name: (directory / name).read_bytes() for name in prepared.named(NO_HOST)}
     return _describe(info), for_hosts(port, shared_sections(document), written)
 
 

@@ -30,6 +30,7 @@ from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.pem import read_pem
+from kingbus_node.util.problems import Problem
 from kingbus_node.util.text_files import decode_text
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
@@ -109,9 +110,11 @@ def locked(directory: Path) -> Iterator[None]:
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:  # another process has the lock
+        except BlockingIOError as error:
             raise OperationError(
-                f"another kingbus command is using the directory {directory}. Wait until it has finished", Reason.BUSY
+                f"another kingbus command is using the directory {directory}",
+                Reason.BUSY,
+                advice="Wait until it has finished",
             ) from error
         _LOCKED.add(path)
         yield
@@ -146,7 +149,7 @@ class ClusterFiles:
         self.hosts = known_hosts(directory)
         self.changes: dict[Path, bytes] = {}
         self.deleted: set[Path] = set()
-        merge = self._read_merge()  # None if there are no hosts
+        merge = self._read_merge()
         self._merge = merge
         self._documents: dict[Path, Document] = {}  # the shared configuration and each host's, by their directory
         if merge is not None:
@@ -202,7 +205,7 @@ class ClusterFiles:
         top = self.directory
         texts = {}
         for home, new in documents.items():
-            host = "" if home == top else home.name
+            host = layout.NO_HOST if home == top else home.name
             path = home / CONFIGURATION
             if self._merge is not None and host:  # a host's copy, which the merge updates unless it must differ
                 # `of` gives what the host would get from its own settings and the new shared ones.
@@ -211,7 +214,9 @@ class ClusterFiles:
             elif home not in self._stored:  # a new configuration, from `create`
                 texts[path] = to_yaml(new)
             elif new != self._stored[home]:
-                texts[path] = self._merge.text("", new) if self._merge else edited_yaml(path.read_bytes(), new)
+                texts[path] = (
+                    self._merge.text(layout.NO_HOST, new) if self._merge else edited_yaml(path.read_bytes(), new)
+                )
         return texts
 
     def shown(self, path: Path) -> Path:
@@ -230,9 +235,9 @@ class ClusterFiles:
         """Return whether a file is the cluster's own, which a command may delete."""
         return self.shown(path).resolve().is_relative_to(self.directory.resolve())
 
-    def obstacle(self, path: Path) -> str:  # noqa: ARG002
-        """Return why the place where a file is kept forbids a change; '' if it does not. Only a Secret can."""
-        return ""
+    def obstacle(self, path: Path) -> Problem | None:  # noqa: ARG002
+        """Return why the place where a file is kept forbids a change. Only a Secret can."""
+        return None
 
     def find_read_token(self) -> Path | None:
         """Return the file with the read-only token, or None if the cluster has none and a command may add one."""
@@ -261,7 +266,7 @@ class ClusterFiles:
     def change(self, path: Path, edit: Callable[[bytes | None], bytes | None]) -> None:
         """Edit a shared file, and each host's own one. None stands for a file that does not exist."""
         name = self._relative(path)
-        homes = [self.directory / host for host in ("", *self.hosts)]
+        homes = [self.directory / host for host in (layout.NO_HOST, *self.hosts)]
         for file in dict.fromkeys(self._locate(home, name) for home in homes):
             old = self._content(file)
             new = edit(old)
@@ -340,11 +345,11 @@ class ClusterFiles:
         if file in self.changes or file in self.deleted:
             return self.changes.get(file)
         if self._merge is not None and file.is_relative_to(self.directory):
-            return self._merge.content("", str(file.relative_to(self.directory)))
+            return self._merge.content(layout.NO_HOST, str(file.relative_to(self.directory)))
         # There are no hosts, or the configuration names a file outside the directory.
         return file.read_bytes() if file.is_file() else None
 
-    # One host's view, with the changes so far. The host "" is a node that reads the directory itself.
+    # One host's view, with the changes so far
 
     def document(self, host: str) -> Document:
         """Return all of a host's settings, as they are written."""
@@ -463,7 +468,8 @@ def _refuse_conflicts(merge: Merge | None) -> None:
     if merge is not None and (conflicts := merge.conflicts()):
         raise OperationError(
             "\n".join(conflicts) + "\nNothing was changed. Make the two equal, or undo one of the edits, and run this "
-            "again. To give a host a value of its own, edit its copy afterwards"
+            "again. To give a host a value of its own, edit its copy afterwards",
+            Reason.CONFIGURATION,
         )
 
 

@@ -8,11 +8,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.util.problems import AnyCause, Text
 
 
 class KubectlError(OperationError):
     """A failure of kubectl."""
+
+    def __init__(self, summary: Text, *, cause: AnyCause = "", advice: Text = "") -> None:
+        super().__init__(summary, Reason.PROGRAM, cause=cause, advice=advice)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +34,7 @@ class Kubectl:
         text = "" if body is None else json.dumps(body)
         done = subprocess.run(self.command(*arguments), input=text, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise KubectlError(f"kubectl {' '.join(arguments[:3])}: {done.stderr.strip()}")
+            raise KubectlError(f"kubectl {' '.join(arguments[:3])}", cause=done.stderr.strip())
         return done.stdout
 
     def try_run(self, *arguments: str) -> str | None:

@@ -19,6 +19,9 @@ from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
 INSTALLED: Final = Path("/etc/kingbus")
 """The directory of a node's files on its host."""
+NO_HOST: Final = ""
+"""Stands in for a host's name where the cluster's directory itself is meant, with its shared files."""
+
 PEER: Final = "peer"
 PRIVATE: Final = ".apply"
 """The subdirectory of a host's directory in which ``kingbus config apply`` keeps its own files."""

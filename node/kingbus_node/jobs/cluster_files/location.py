@@ -33,8 +33,8 @@ class Deployment(Protocol):
     def clients(self) -> Mapping[str, AdminClient]:
         """Return a client for each node that can be asked, by name, with the token that is current now."""
 
-    def apply(self) -> object:
-        """Put the changes in `files` into effect. Return a true value if that waits for the user."""
+    def apply(self) -> Sequence[str]:
+        """Put the changes in `files` into effect. Return the restarts that only the user can do, and was told of."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -295,14 +295,14 @@ class Merge:
         ]
 
     def content(self, host: str, name: str) -> bytes | None:
-        """Return a host's file, or with the host "" a shared one, or None if there is none."""
+        """Return a host's file, or for `layout.NO_HOST` a shared one, or None if there is none."""
         if name in self.files.own[host]:
             return self.files.found[host].get(name)
         # A shared file that takes the hosts' content does not have it on disk yet.
         return self.files.shared.get(name) if name in self.files.taken else _read(self._directory / name)
 
     def text(self, host: str, document: Mapping[str, object]) -> bytes:
-        """Return the configuration of a host, or with "" the shared one, changed so that it holds `document`."""
+        """Return a host's configuration, or for `layout.NO_HOST` the shared one, edited to hold `document`."""
         model = self._directory / host / self._name  # it gives the comments and the style
         if not host and not self._stored:  # the shared file is missing, empty or broken
             model = self._directory / self._hosts[0] / self._name
@@ -327,7 +327,7 @@ class Merge:
         for name in self.files.taken:
             yield self._directory / name, self.files.shared.get(name)
         if self.settings.taken:
-            yield self._directory / self._name, self.text("", layout.nest(self.settings.shared))
+            yield self._directory / self._name, self.text(layout.NO_HOST, layout.nest(self.settings.shared))
         for host in self._hosts:
             yield from self._writes_of(host)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document, Place, write_private
 from kingbus_node.jobs.cluster_files.kubernetes import TOKEN, USERS_DIRECTORY
@@ -15,6 +15,7 @@ from kingbus_node.jobs.cluster_files.spec_read_token import SpecReadToken
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, revision_of
 from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
 from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.system import is_linux
@@ -114,8 +115,9 @@ class SpecFiles(ClusterFiles):
         name = f"{self._name}-progress"
         if self._secrets.get(name) and not self._secrets.belongs_to(name, self.cluster):
             raise OperationError(
-                f"Secret {name} is not this cluster's, but this command must create a Secret with that name. Rename "
-                "the existing one"
+                f"Secret {name} is not this cluster's, but this command must create a Secret with that name",
+                Reason.CONFIGURATION,
+                advice="Rename the existing one",
             )
         return self._secrets.values(name)
 
@@ -146,15 +148,17 @@ class SpecFiles(ClusterFiles):
     def owns(self, path: Path) -> bool:
         return Path(self._name_of(path)).parent == Path(USERS_DIRECTORY)
 
-    def obstacle(self, path: Path) -> str:
-        """Return why a command must not change the Secret that has this file; '' if it may."""
+    def obstacle(self, path: Path) -> Problem | None:
+        """Return why a command must not change the Secret that has this file."""
         name = self._name_of(path)
         if name == READ_TOKEN and self.read_token is not None:
             return self.read_token.obstacle
-        if name == TOKEN:  # the admin token
-            return (
+        if name == TOKEN:
+            return Problem(
+                Reason.UNSUPPORTED,
                 f"the operator keeps it in Secret {self._name}-admin, which other pods may mount, and this command "
-                "cannot tell when those have a new one. See docs/reference/kubernetes.md#passwords"
+                "cannot tell when those have a new one",
+                advice="See docs/reference/kubernetes.md#passwords",
             )
         if name in self._keys:  # the user name or the password of an account on the source
             return self._secrets.obstacle(self._keys[name].secret)
@@ -162,7 +166,8 @@ class SpecFiles(ClusterFiles):
         # only if an earlier run has created it, which its revision shows.
         is_named = "usersSecretRef" in self.cluster["spec"].get("access", {})
         if not is_named and (found := self._secrets.get(self._users)) and not revision_of(found):
-            return f"Secret {self._users} exists, but is not spec.access.usersSecretRef. Name it there, or another one"
+            summary = f"Secret {self._users} exists, but is not spec.access.usersSecretRef"
+            return Problem(Reason.CONFIGURATION, summary, advice="Name it there, or another one")
         return self._secrets.obstacle(self._users)
 
     # The changes

@@ -102,7 +102,7 @@ def _query_passwords(access: Document, secrets: Secrets) -> dict[str, bytes | No
     """Return the passwords of the users' accounts that are outside the users' Secret, by their path in a pod."""
     passwords = {}
     for user in access.get("users", ()):
-        if "queryAs" not in user:  # the user has no account on the source for its queries
+        if "queryAs" not in user:
             continue
         reference = user["queryAs"]["passwordSecretRef"]
         if reference["name"] != access["usersSecretRef"]["name"]:

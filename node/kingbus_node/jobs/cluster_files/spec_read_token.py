@@ -9,9 +9,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import KubectlError
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets
+from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN, read_token_secret
 from kingbus_node.util.rotating import companions
 
@@ -29,18 +31,20 @@ class SpecReadToken:
         """Where people find the token."""
         self.values: dict[str, bytes] = {}
         """The token and the files of its rotation, by name."""
-        self.obstacle = ""
-        """Why a command cannot change the token; '' if it can."""
+        self.obstacle: Problem | None = None
+        """Why a command cannot change the token."""
         try:
             stored = secrets.values(self._admin_secret)
             if secrets.belongs_to(read_token_secret(name), cluster):  # the operator's copy, if it has made one
                 self.place = SecretKey(read_token_secret(name), "token")
         except KubectlError as error:  # the user may still have the rights to change other secrets
-            self.obstacle = f"it cannot be read: {error}"
+            self.obstacle = Problem(error.reason, "it cannot be read", cause=error.problem)
             return
         self.values = {key: stored[key] for key in _KEYS if key in stored}
         if READ_TOKEN not in self.values:
-            self.obstacle = "the operator has not created one. Upgrade the operator first"
+            self.obstacle = Problem(
+                Reason.OLD_RELEASE, "the operator has not created one", advice="Upgrade the operator first"
+            )
 
     def store(self, directory: Path) -> None:
         """Give the Secret the token's files in `directory`."""

@@ -11,7 +11,7 @@ import contextlib
 import json
 import re
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -89,7 +89,9 @@ class SpecRollout:
         with locked(directory), self.read((serving.source_server_id, serving.server_id)) as files:
             if files.cluster["spec"].get("paused"):
                 raise OperationError(
-                    f"{self._name} is paused, so no change would reach its pods. Set spec.paused to false"
+                    f"{self._name} is paused, so no change would reach its pods",
+                    Reason.CONFIGURATION,
+                    advice="Set spec.paused to false",
                 )
             local = ClusterFiles(directory)
             self._local = local if kubernetes.describes(local, self._name, files) else None
@@ -119,8 +121,11 @@ class SpecRollout:
     def clients(self) -> dict[str, AdminClient]:
         return {self._name: self._client}
 
-    def apply(self) -> None:
-        """Store the changes of `files` in the BinlogCluster and its Secrets, and wait until the pods have them."""
+    def apply(self) -> Sequence[str]:
+        """Store the changes of `files` in the BinlogCluster and its Secrets, and wait until the pods have them.
+
+        No restart is ever left to the user, because the operator does those.
+        """
         files = self.files
         observer = self._observer
         spec = self.files.cluster["spec"]
@@ -143,7 +148,7 @@ class SpecRollout:
             self._check_crd_keeps_preferences(source)
         if observer.dry_run:
             self._check_users()
-            return
+            return ()
         files.write()
         if changed:
             files.cluster = self._patch(changed)
@@ -151,6 +156,7 @@ class SpecRollout:
         self._update_manifests(changed)
         self._await_pods()
         self._reconnect()
+        return ()
 
     def _require_in_release(self, release: HelmRelease, changed: Document) -> None:
         """Stop until an upgrade has given the spec these parts. The job then continues as it does after a kill."""
@@ -163,6 +169,7 @@ class SpecRollout:
         self.files.write()  # the spec must not get a user whose password is missing
         raise OperationError(
             f"{release}, so only an upgrade may change its spec",
+            Reason.CONFIGURATION,
             advice=f"To continue, {instruction}. Then run this command again",
         )
 
@@ -172,15 +179,18 @@ class SpecRollout:
         if "keepService" not in trial["spec"]["source"]["failover"]:
             raise OperationError(
                 f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
-                "longer be updated. Upgrade the CRD and the operator first"
+                "longer be updated",
+                Reason.OLD_RELEASE,
+                advice="Upgrade the CRD and the operator first",
             )
 
     def _check_crd_keeps_preferences(self, source: Document) -> None:
         """Refuse a CRD that would drop ``priority`` and ``manualOnly`` without an error."""
         if not _has_preferences(self._patch({"source": source}, "--dry-run=server")["spec"]["source"]):
             raise OperationError(
-                "the CRD is of an earlier release, which knows no priorities or manual-only candidates. Upgrade the "
-                "CRD and the operator first"
+                "the CRD is of an earlier release, which knows no priorities or manual-only candidates",
+                Reason.OLD_RELEASE,
+                advice="Upgrade the CRD and the operator first",
             )
 
     def _check_users(self) -> None:
@@ -189,7 +199,11 @@ class SpecRollout:
         # This runs before each write, so skip users that are unchanged or have been checked.
         if access not in (self._checked, self.files.cluster["spec"].get("access", {})):
             if self.old_nodes:
-                raise OperationError(f"the pods of {self._name} are of an earlier release. Update them first")
+                raise OperationError(
+                    f"the pods of {self._name} are of an earlier release",
+                    Reason.OLD_RELEASE,
+                    advice="Update them first",
+                )
             self._patch({"access": access}, "--dry-run=server")
             self._checked = access
 
@@ -207,7 +221,9 @@ class SpecRollout:
             # The spec is unchanged, so the patch has failed for another reason.
             if self._kubectl.get("binlogcluster", self._name)["metadata"]["generation"] == generation:
                 raise
-            raise OperationError(f"{self._name} was changed meanwhile. Run this command again", Reason.BUSY) from error
+            raise OperationError(
+                f"{self._name} was changed meanwhile", Reason.BUSY, advice="Run this command again"
+            ) from error
 
     def _update_manifests(self, changed: Document) -> None:
         """Copy the change into the directory's manifests. Without those, tell the user to update their own."""
@@ -235,8 +251,10 @@ class SpecRollout:
             lambda: self._is_in_effect(mounted), _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt
         ):
             raise OperationError(
-                f"the pods of {self._name} do not have the change yet: "
-                f"`kubectl describe blc {shell_words(self._name)}` says why. Then run this command again"
+                f"the pods of {self._name} do not have the change yet: `kubectl describe blc "
+                f"{shell_words(self._name)}` says why",
+                Reason.CLUSTER,
+                advice="Then run this command again",
             )
         if mounted:  # a node takes a moment to notice its new files
             self._observer.check_interrupt(_RELOAD_TIME)

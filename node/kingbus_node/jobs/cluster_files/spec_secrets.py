@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
+from kingbus_node.util.problems import Problem
 from kingbus_node.util.suggestions import shell_words
 
 REVISION: Final = "kingbus.io/revision"
@@ -51,19 +52,20 @@ class Secrets:
         references = self.get(name).get("metadata", {}).get("ownerReferences", ())
         return any(reference["uid"] == owner["metadata"]["uid"] for reference in references)
 
-    def obstacle(self, name: str) -> str:
-        """Return why a command must not change a Secret; '' if it may."""
+    def obstacle(self, name: str) -> Problem | None:
+        """Return why a command must not change a Secret."""
         secret = self.get(name)
         if owners := secret.get("metadata", {}).get("ownerReferences"):
             owner = f"{owners[0]['kind']} {owners[0]['name']}"
-            return f"Secret {name} belongs to {owner}, which would undo the change. Change it there"
-        return f"Secret {name} is immutable" if secret.get("immutable") else ""
+            summary = f"Secret {name} belongs to {owner}, which would undo the change"
+            return Problem(Reason.CONFIGURATION, summary, advice="Change it there")
+        return Problem(Reason.CONFIGURATION, f"Secret {name} is immutable") if secret.get("immutable") else None
 
     def store(self, name: str, values: Mapping[str, bytes]) -> None:
         """Give a Secret exactly these values, and raise its `REVISION`."""
         if values != self.values(name):
             if obstacle := self.obstacle(name):
-                raise OperationError(obstacle)
+                raise OperationError(obstacle.summary, Reason.CONFIGURATION, advice=obstacle.advice)
             if self.get(name):
                 self.changed.add(name)
             self._put(name, values, {"labels": {REVISION: str(revision_of(self.get(name)) + 1)}})
@@ -102,7 +104,9 @@ class Secrets:
             # The Secret is unchanged, so kubectl has failed for another reason.
             if self._kubectl.get("secret", name, "--ignore-not-found") == old:
                 raise
-            raise OperationError(f"Secret {name} was changed meanwhile. Run this command again", Reason.BUSY) from error
+            raise OperationError(
+                f"Secret {name} was changed meanwhile", Reason.BUSY, advice="Run this command again"
+            ) from error
 
 
 def revision_of(secret: Document) -> int:

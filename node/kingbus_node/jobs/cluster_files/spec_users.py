@@ -30,7 +30,7 @@ def entry_of(user: Document, keys: Collection[str], file_of: Callable[[SecretKey
         entry["keep_table_ids"] = True
     if "tables" in user:
         entry["tables"] = _renamed(user["tables"], _TABLES)
-    if account := user.get("queryAs"):  # the account on the source that runs this user's queries
+    if account := user.get("queryAs"):
         reference = account["passwordSecretRef"]
         file = file_of(SecretKey(reference["name"], reference.get("key", "password")))
         entry["query_as"] = {"user": account["user"], "password_file": file}

@@ -67,7 +67,8 @@ def write_program(session: DumpSession, program: Program, database_collation: st
             raise
         raise UnreadableProgramError(
             f"The {program.kind.lower()} {program.database}.{program.name} cannot be read: {error}. The dump does not "
-            "create it, so a copy may need --accept-differences. Drop it, or create it again."
+            "create it, so a copy may need --accept-differences. Drop it, or create it again.",
+            Reason.COPY,
         ) from error
     finally:
         if is_package:
@@ -75,9 +76,9 @@ def write_program(session: DumpSession, program: Program, database_collation: st
     text = shown["SQL Original Statement" if program.kind == "TRIGGER" else f"Create {program.kind.title()}"]
     if not text:
         raise OperationError(
-            f"the server hides the definition of the {program.kind.lower()} {program.database}.{program.name}. Use an "
-            "account that has SELECT on *.*",
+            f"the server hides the definition of the {program.kind.lower()} {program.database}.{program.name}",
             Reason.PRIVILEGES,
+            advice="Use an account that has SELECT on *.*",
         )
     # Its variables have the collation that the database had when it was created.
     collation = shown.get("Database Collation") or database_collation

@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD, TableColumn
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.sql_dump import json_values
 from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, from_latin1, literal, quote_bytes
 from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
@@ -169,7 +169,9 @@ class RowWriter:
         if row is None:
             raise OperationError(
                 f"a row of {self._table} is too long for the server's max_allowed_packet of "
-                f"{self._session.max_packet} bytes. Raise that to {_MIN_PACKET}, and try again"
+                f"{self._session.max_packet} bytes",
+                Reason.COPY,
+                advice=f"Raise that to {_MIN_PACKET}, and try again",
             )
         fillings: list[bytes] = []
         variables: list[bytes] = []
@@ -226,6 +228,7 @@ def _period(table: Table) -> Sequence[TableColumn]:
     if any(column.type != "timestamp" for column in named):
         raise OperationError(
             f"{table} is versioned by transaction id, and SQL cannot load such a history",
+            Reason.UNSUPPORTED,
             advice=Message("Use a physical tool, as with ", mention("backup create --command")),
         )
     return named or HIDDEN_PERIOD

@@ -14,7 +14,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.account_rows import GRANT_TABLES
 from kingbus_node.dbserver.dba.databases import list_databases
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
 from kingbus_node.dbserver.dba.sql_dump.programs import Program, UnreadableProgramError, list_programs, write_program
@@ -313,7 +313,7 @@ def _reading(database: str, name: str) -> Iterator[None]:
     try:
         yield
     except QueryError as error:
-        raise OperationError(f"cannot read the table {database}.{name}", cause=error) from error
+        raise OperationError(f"cannot read the table {database}.{name}", Reason.COPY, cause=error) from error
 
 
 def _read_histograms(session: DumpSession) -> dict[tuple[str, str], str]:

@@ -207,7 +207,6 @@ class _Addition:
             prepared = self._prepare(lists_candidates=self._is_standby, replaces_data=self._request.replaces_data)
             if not self._is_standby:
                 self._files.reread()
-            # Failover lacks GTIDs or the semi-sync plugin, or the DBA must first change something on this server.
             if prepared.awaits or _candidate(prepared).has_work:
                 return _stopped(prepared)
             if fill is None:
@@ -221,11 +220,11 @@ class _Addition:
 
     def _await_listing(self) -> bool:
         """Give the nodes the files that list the server. Return False if the user must first restart some node."""
-        awaits_user = self._deployment.apply()
+        restarts_left = self._deployment.apply()
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
             if read_cluster(self._client).manages(self._server):
                 return True
-            if awaits_user:
+            if restarts_left:
                 return False
         raise OperationError(
             f"the leader does not list {self._server} yet", Reason.BUSY, advice=Message("See ", suggest("status"))
@@ -256,11 +255,10 @@ class _Addition:
 
     def _put_into_effect(self, prepared: PrepareResult, *, may_need_rejoin: bool) -> AddCandidateResult:
         """Give the nodes the files that list the server, and wait until the leader accepts it."""
-        # The result is true if the user must restart some node, which `apply` has named. A node of an old release
-        # cannot tell whether it has the current settings, so it may be named on every run.
-        awaits_user = self._deployment.apply()
+        # A node of an old release cannot tell whether it has the current settings, so it may be named on every run.
+        restarts_left = self._deployment.apply()
         # Go on if the leader already lists the server, even if some node has yet to be restarted.
-        if self._find_listed(self._await_leader()) is None and awaits_user:
+        if self._find_listed(self._await_leader()) is None and restarts_left:
             return AddCandidateResult([_AGAIN])
         # Only a server that came with its data may need this. A fill has already pointed any other at the cluster.
         rejoin = self._rejoin() if may_need_rejoin else None
@@ -280,9 +278,9 @@ class _Addition:
         """Refuse ``--reads-only`` in a cluster without failover."""
         if self._files.config.source.failover.mode == "off":
             raise OperationError(
-                "Kingbus routes reads only with failover turned on, which needs a candidate. Add the first server "
-                "without --reads-only",
+                "Kingbus routes reads only with failover turned on, which needs a candidate",
                 Reason.SETTINGS,
+                advice="Add the first server without --reads-only",
             )
 
     def _check_preferences(self) -> None:
@@ -293,6 +291,7 @@ class _Addition:
             raise OperationError(
                 f"a read replica is never promoted, so {self._server} needs neither --priority nor --manual-only",
                 Reason.SETTINGS,
+                advice="Leave those options out",
             )
         if not preferences.needs_new_keys:
             return
@@ -328,8 +327,7 @@ class _Addition:
         cluster = read_cluster(self._client)
         # Such a cluster was bootstrapped from an archive, and no administrator has named its source since.
         if cluster.state.metadata.awaits_source:
-            summary = Message("the cluster has no source yet. ", self._client.archive().choices)
-            raise OperationError(summary, Reason.BUSY)
+            raise OperationError("the cluster has no source yet", Reason.BUSY, advice=self._client.archive().choices)
         # This compares only addresses. ``source prepare`` later refuses the source under any other name.
         if self._server == cluster.source:
             advice = Message(
@@ -412,9 +410,9 @@ class _Addition:
             cluster = read_cluster(self._client)
             if session.dialect.flavor is not cluster.flavor:
                 raise OperationError(
-                    f"{self._server} is not of the source's flavor: MySQL and MariaDB cannot replace each other. Name "
-                    "another server",
+                    f"{self._server} is not of the source's flavor: MySQL and MariaDB cannot replace each other",
                     Reason.SETTINGS,
+                    advice="Name another server",
                 )
             yield Replacement(session, cluster)
 
@@ -424,8 +422,9 @@ class _Addition:
         settings = [replace(one, applier_error=ThreadError()) for one in channels]
         if problem := upstream_of(settings, {}, has_list=False).lasting_problem:
             raise OperationError(
-                f"{self._server} {problem}, so it could not be promoted. Nothing was changed. Name another server",
+                f"{self._server} {problem}, so it could not be promoted. Nothing was changed",
                 Reason.SETTINGS,
+                advice="Name another server",
             )
 
     def _prepare(self, *, lists_candidates: bool, replaces_data: bool) -> PrepareResult:
@@ -500,7 +499,6 @@ class _Addition:
             return
         with self._session(Job.FILL, observer) as session:
             report = NewReplica(self._context, session, cluster, fill).add(account)
-        # There is no report if the server already was a replica.
         if report is not None and not observer.dry_run:
             for line in report.lines():
                 observer.note(line)

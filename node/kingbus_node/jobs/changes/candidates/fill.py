@@ -96,9 +96,9 @@ def _verifying_login(request: FillRequest) -> Login:
     # `for_listed_servers` has turned this setting on if TLS verifies the server's name.
     if not settings.get_public_key:
         raise OperationError(
-            f"the identity of {request.server} cannot be verified. Give the servers certificates from a CA, and set "
-            "source.tls.mode to VerifyIdentity",
+            f"the identity of {request.server} cannot be verified",
             Reason.SETTINGS,
+            advice="Give the servers certificates from a CA, and set source.tls.mode to VerifyIdentity",
         )
     return _login_from(request.login, settings)
 

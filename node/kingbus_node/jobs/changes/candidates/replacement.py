@@ -56,7 +56,6 @@ class Replacement:
         session = self._session
         cluster = self._cluster
         cluster.refresh()
-        # A switchover or failover is running, or the cluster is not reading from its source.
         if cluster.state.metadata.promotion is not None or cluster.client.status().source.state != "connected":
             raise OperationError(
                 f"the cluster has no working source, so it may need the data of {self._name}",
@@ -96,7 +95,9 @@ class Replacement:
             discarded.refuse_if_unlogged()
         if not context.confirm(f"Delete all data on {self._name}?"):
             raise OperationError(
-                f"{self._name} was not replaced. To replace it without a confirmation prompt, add --yes"
+                f"{self._name} was not replaced",
+                Reason.NOT_CONFIRMED,
+                advice="To replace it without a confirmation prompt, add --yes",
             )
 
     def empty(self) -> None:
@@ -106,9 +107,9 @@ class Replacement:
         self._check()
         if self._describe() != self._listed:
             raise OperationError(
-                f"{self._name} was written to meanwhile, so it may be in use. Its data was not deleted. Check the "
-                "address, stop its clients, and try again",
+                f"{self._name} was written to meanwhile, so it may be in use. Its data was not deleted",
                 Reason.IN_USE,
+                advice="Check the address, stop its clients, and try again",
             )
         session.observer.step(f"Delete the data on {self._name}")
         stop_writes(session)

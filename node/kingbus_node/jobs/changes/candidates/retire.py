@@ -73,16 +73,14 @@ class _Retirement:
         settings = self._settings
         self._refuse_without_failover()
         successor = self._standby_successor()
-        # `polled` is None if the leader does not watch the server. Its `door` is the server's access mode, which is
-        # None if the leader cannot reach it.
-        polled = _check_role(self._client, server)
+        watched = _check_role(self._client, server)
         # After an interrupted run, the leader may still watch a server that the files no longer list. If neither has
         # it, the remaining steps only clean up.
-        is_listed = server in settings.servers or polled is not None
-        leader_reaches_it = polled is not None and polled.door is not None
+        is_listed = server in settings.servers or watched is not None
+        leader_reaches_it = watched is not None and watched.door is not None
         users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
         with contextlib.ExitStack() as stack:
-            session = _log_in(server, self._login, self._observer, must_answer=leader_reaches_it)
+            session = _log_in(server, self._login, self._observer, leader_reaches_it=leader_reaches_it)
             cluster = read_running_cluster(self._client)
             is_alias = False
             if session is not None:
@@ -112,6 +110,7 @@ class _Retirement:
         if failover.mode == "off" and self._server not in failover.candidates:
             raise OperationError(
                 "the cluster has no failover, and so no candidates to retire",
+                Reason.CONFIGURATION,
                 advice=Message(
                     "To remove an ordinary replica, disconnect it and run ", suggest("replicas forget", "ID")
                 ),
@@ -154,8 +153,8 @@ class _Retirement:
             self._files.change_source(lambda section: retired_server.remove_server(section, server, source))
         used_hosts = self._used_hosts()
         self._files.change_configuration(lambda document: remove_preferences(document, server, used_hosts))
-        awaits_user = self._deployment.apply()  # it names the nodes that the user must restart
-        return not awaits_user or _check_role(self._client, server) is None
+        restarts_left = self._deployment.apply()
+        return not restarts_left or _check_role(self._client, server) is None
 
     def _used_hosts(self) -> set[str]:
         """Return the hosts of the nodes, and of the servers that are still listed."""
@@ -167,6 +166,7 @@ class _Retirement:
         if cluster.view.source == self._server:
             raise OperationError(
                 f"{self._server} has become the source meanwhile",
+                Reason.CHANGED,
                 advice=Message("To finish retiring it, promote another server with ", suggest("source promote")),
             )
 
@@ -197,14 +197,15 @@ class _Retirement:
 
 
 def _check_role(client: AdminClient, server: Address) -> Candidate | None:
-    """Refuse a server that is, or is needed as, the source. Return the leader's view of it, or None."""
+    """Refuse a server that is, or is needed as, the source. Return the leader's view of it, if it has one."""
     primary = client.primary()
     source = primary.server
     if source == str(server):
         raise _is_source(server)
-    # A switchover or failover is in progress.
     if primary.promotion:
-        raise OperationError(Message("a promotion is running (", primary.promotion, "). Wait for it"), Reason.BUSY)
+        raise OperationError(
+            Message("a promotion is running (", primary.promotion, ")"), Reason.BUSY, advice="Wait for it"
+        )
     is_source_unreachable = primary.open is None
     promotable = [one.server for one in primary.candidates if one.able]
     if is_source_unreachable and promotable == [str(server)]:
@@ -222,14 +223,14 @@ def _is_source(server: Address) -> OperationError:
     return OperationError(f"{server} is the source", Reason.IN_USE, advice=advice)
 
 
-def _log_in(server: Address, login: Login, observer: Observer, *, must_answer: bool) -> DbaSession | None:
+def _log_in(server: Address, login: Login, observer: Observer, *, leader_reaches_it: bool) -> DbaSession | None:
     """Return a session, or None if the server is down or refuses the login, and the leader cannot poll it either."""
     try:
         with first_login():
             return DbaSession(login, server, observer, job=Job.PREPARE)
     except OperationError as error:
-        # `must_answer` is set if the leader reaches the server. It is running then, so it must be closed to writes.
-        if must_answer or error.reason is not Reason.LOGIN:
+        # A server that the leader reaches is running, so it must be closed to writes.
+        if leader_reaches_it or error.reason is not Reason.LOGIN:
             raise
         observer.note(Message(f"{server} is left as it is: ", error.__cause__, "."))
         return None

@@ -47,12 +47,11 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
             advice=Message("Name a server that ", suggest("source primary"), " lists"),
         )
     if context.client.primary().promotion is not None:
-        raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
+        raise OperationError("the source is being replaced", Reason.BUSY, advice="Wait for that, and run this again")
     with contextlib.ExitStack() as stack:
         session = stack.enter_context(_session(context, request.server))
         # A standby's source belongs to someone else.
         source = None if context.client.status().is_standby else stack.enter_context(_session(context, cluster.source))
-        # A restore, fill, rewind or rebuild has begun to change the server, and has not finished.
         if command := unfinished_command(session):
             raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(cluster.source):

@@ -118,6 +118,7 @@ class _TurningOff:
         if read_identity(session).name != self._cluster.source_identity.name:
             raise OperationError(
                 f"{self._source} is not the server that was the source: its server_uuid or server_id differs",
+                Reason.WRONG_SERVER,
                 advice=Message("See ", suggest("status")),
             )
         return session
@@ -127,7 +128,11 @@ class _TurningOff:
             f"Turn failover off? Commits may then exist only on {self._source}, and nothing replaces it if it fails."
         )
         if not self._context.confirm(question):
-            raise OperationError("failover is still on. To turn it off without a confirmation prompt, add --yes")
+            raise OperationError(
+                "failover is still on",
+                Reason.NOT_CONFIRMED,
+                advice="To turn it off without a confirmation prompt, add --yes",
+            )
 
     def _close_to_writes(self, sessions: Mapping[Address, DbaSession], node_users: Collection[str]) -> None:
         """Keep writes away from the servers other than the source, which the leader is about to stop watching."""
@@ -146,7 +151,9 @@ class _TurningOff:
         """
         primary = self._client.primary()
         if primary.promotion or primary.server != str(self._source):
-            raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
+            raise OperationError(
+                "the source is being replaced", Reason.BUSY, advice="Wait for that, and run this again"
+            )
         if self._cluster.has_failover and not primary.open:
             raise OperationError(
                 f"the source {self._source} takes no writes, and with failover off Kingbus could not make it writable "
@@ -177,7 +184,6 @@ class _TurningOff:
                     elif read_identity(session).name != self._cluster.source_identity.name:
                         sessions[server] = session
             except OperationError as error:
-                # Only a server that is down, or that refuses the DBA's login, is left for a later run.
                 if error.reason is not Reason.LOGIN:
                     raise
                 away[server] = Message(error.__cause__)

@@ -69,7 +69,11 @@ class AccountChange:
         source = self.servers[0]
         with naming(source.address):
             if not source.dialect.alters_passwords:
-                raise OperationError(f"{source.address} is too old: change the password of {self.user} by hand")
+                raise OperationError(
+                    f"{source.address} is too old",
+                    Reason.UNSUPPORTED,
+                    advice=f"change the password of {self.user} by hand",
+                )
             if not self._accounts(source):
                 raise OperationError(
                     f"{source.address} has no account {self.user} with the password that the cluster's files hold",
@@ -91,9 +95,9 @@ class AccountChange:
                 if is_direct and not AccountLog(server).may_skip_binlog:
                     raise OperationError(
                         f"the password of {self.user} cannot reach {server.address} through a binlog, and "
-                        f"{server.session.login.user} may not change it there with sql_log_bin = 0. Give "
-                        "--defaults-file an account that may set sql_log_bin",
+                        f"{server.session.login.user} may not change it there with sql_log_bin = 0",
                         Reason.PRIVILEGES,
+                        advice="Give --defaults-file an account that may set sql_log_bin",
                     )
         if not is_logged and not self.is_per_server():
             source.session.observer.note(
@@ -167,7 +171,11 @@ class AccountChange:
             session.observer.step(f"{step} on {server.address}{', outside its binlog' if is_direct else ''}")
             self._run(server, batch, is_direct=is_direct, is_new=statements is add_password)
             if session.after_changes(due):  # MariaDB turns each error of ALTER USER IF EXISTS into a warning
-                raise OperationError(f"{server.address} has not changed the account {self.user}: see its error log")
+                raise OperationError(
+                    f"{server.address} has not changed the account {self.user}",
+                    Reason.ACCOUNT,
+                    advice="see its error log",
+                )
         session.after_changes(lambda: self._log_in(server))
 
     def _await_replication(self, server: ServerPlan, due: Callable[[], list[Credentials]]) -> list[Credentials]:
@@ -180,8 +188,9 @@ class AccountChange:
         if not server.session.wait_for_changes(has_arrived, REPLICATION_TIMEOUT):
             raise OperationError(
                 f"{server.address} has not applied the change of {self.user} within {REPLICATION_TIMEOUT:.0f} s. "
-                "Logins work as before. Run the same command again when it has caught up",
+                "Logins work as before",
                 Reason.REPLICATION,
+                advice="Run the same command again when it has caught up",
             )
         return [account for account in due() if account.host not in source_hosts]
 
@@ -261,9 +270,9 @@ class AccountChange:
         obstacle = AccountLog(source).obstacle
         if obstacle and (self.has_failover or not (source.channels or source.access.is_read_only)):
             raise OperationError(
-                f"{source.address} {obstacle}, so the password of {self.user} cannot be changed now. Run the same "
-                "command again when the source takes writes",
+                f"{source.address} {obstacle}, so the password of {self.user} cannot be changed now",
                 Reason.IN_USE,
+                advice="Run the same command again when the source takes writes",
             )
         return not self._why_unlogged()
 

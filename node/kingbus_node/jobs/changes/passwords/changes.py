@@ -51,7 +51,6 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
     with _changing(context, request) as (rotation, nodes):
         files = nodes.files
         secrets = find_secrets(files)
-        # If the cluster has no read-only token yet, a request to rotate it creates the first one.
         if _READ_TOKEN_NAMES.intersection(request.names) and files.find_read_token() is None:
             return [_add_read_token(context, request, nodes)]
         wanted = _secrets_to_rotate(secrets, request.names, context.observer)
@@ -61,7 +60,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
         given = None
         if request.password_file is not None:
             given = _read_given(request.password_file, wanted)
-            if wanted[0].names(OwnerKind.ADMIN):  # it is a token
+            if wanted[0].names(OwnerKind.ADMIN):
                 _refuse_other_token(files, given, wanted)
         kept = rotation.rotate(wanted, given)
         return [
@@ -91,6 +90,7 @@ def _add_read_token(context: JobContext, request: PasswordsRequest, nodes: Runni
     if not _READ_TOKEN_NAMES.issuperset(request.names):
         raise OperationError(
             "the cluster has no read-only token yet",
+            Reason.CONFIGURATION,
             advice=Message("First create it with ", suggest("passwords rotate", "read-token")),
         )
     given = None
@@ -108,7 +108,9 @@ def _refuse_other_token(files: ClusterFiles, given: bytes, changing: Sequence[Se
     for secret in find_secrets(files):
         is_other_token = secret.names(OwnerKind.ADMIN) and secret not in changing
         if is_other_token and secret.decode(files.read(secret.files[0]) or b"") == given:
-            raise OperationError(f"the --password-file has {secret}. Put a different token into it")
+            raise OperationError(
+                f"the --password-file has {secret}", Reason.REQUEST, advice="Put a different token into it"
+            )
 
 
 def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequence[str]:
@@ -116,7 +118,7 @@ def discard_passwords(context: JobContext, request: PasswordsRequest) -> Sequenc
     with _changing(context, request) as (rotation, nodes):
         secrets = find_secrets(nodes.files)
         wanted = select_secrets(secrets, request.names) if request.names else secrets
-        found = [rotation.progress.find(secret) for secret in wanted]  # None for one without an unfinished change
+        found = [rotation.progress.find(secret) for secret in wanted]
         if changes := [change for change in found if change is not None]:
             rotation.discard(changes)
         return [shortest_name(change.secret, secrets) for change in changes]
@@ -132,8 +134,10 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
             yield Rotation(context, request, nodes), nodes
         except OperationError as error:
             # A server has failed in the middle of the change, as in a failover. Such an error has no advice yet.
-            if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):
-                raise OperationError(Message(error), advice="Run the same command again to continue") from error
+            if error.reason is Reason.STATEMENT and isinstance(error.__cause__, ServerError):
+                raise OperationError(
+                    Message(error), Reason.STATEMENT, advice="Run the same command again to continue"
+                ) from error
             raise
         if nodes.missed:
             observer.note(
@@ -151,7 +155,8 @@ def _read_given(file: Path, wanted: Sequence[Secret]) -> bytes:
     if len(wanted) > 1:
         names = " or ".join(str(secret.owners[0]) for secret in wanted)
         raise OperationError(
-            "that name has several passwords, but --password-file can set only one. To choose it, write the name as "
-            f"{names}"
+            "that name has several passwords, but --password-file can set only one",
+            Reason.REQUEST,
+            advice=f"To choose it, write the name as {names}",
         )
     return read_given_password(file)

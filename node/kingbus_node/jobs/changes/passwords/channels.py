@@ -15,6 +15,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.copies.cluster import ClusterView
 
+_BOTH_THREADS: Final = ""  # a statement that names no thread stops or starts both
 _RECONNECT_TIMEOUT: Final = 60.0
 _STOP_TIMEOUT: Final = 3600.0  # MariaDB's applier first finishes or rolls back its transaction
 
@@ -42,16 +43,18 @@ class ClusterChannels:
         for channel in self.found:
             if len(password) > (limit := session.dialect.max_channel_password):
                 raise OperationError(
-                    f"{session.address} cannot replicate with a password of over {limit} bytes. Choose a shorter one",
+                    f"{session.address} cannot replicate with a password of over {limit} bytes",
                     Reason.ACCOUNT,
+                    advice="Choose a shorter one",
                 )
             with naming(session.address):
                 session.take_on(Job.CHANGE_CHANNEL)
                 if self._would_lose_transactions(channel):
                     raise OperationError(
                         f"a new password would make {session.address} delete its relay logs, and the cluster has "
-                        "purged transactions that are in them. Let it apply those first",
+                        "purged transactions that are in them",
                         Reason.POSITION,
+                        advice="Let it apply those first",
                     )
 
     def change(self, password: bytes) -> None:
@@ -63,12 +66,11 @@ class ClusterChannels:
             with naming(session.address):
                 self._change(channel, password)
                 is_connected = partial(self._is_connected, channel.name)
-                # Wait only for a channel that was connected before the change.
                 if channel.connected and not session.wait_for_changes(is_connected, _RECONNECT_TIMEOUT):
                     raise OperationError(
-                        f"{session.address} has not connected to the cluster again. Both passwords are valid. See its "
-                        "replication status, and run the same command again",
+                        f"{session.address} has not connected to the cluster again. Both passwords are valid",
                         Reason.REPLICATION,
+                        advice="See its replication status, and run the same command again",
                     )
 
     def _would_lose_transactions(self, channel: ChannelStatus) -> bool:
@@ -94,7 +96,7 @@ class ClusterChannels:
         }
         threads = [thread for thread, is_stopped in must_stop.items() if is_stopped]
         if all(must_stop.values()):
-            threads = [""]  # one statement that names no thread stops or starts both
+            threads = [_BOTH_THREADS]
         stop = [dialect.stop_replica(name, thread) for thread in threads]
         start = [dialect.start_replica(name, thread) for thread in threads]
         change = dialect.change_source({"PASSWORD": session.secret(password.decode())}, name)

@@ -5,26 +5,30 @@ from __future__ import annotations
 import secrets
 from pathlib import Path
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.rotating import companions
 
 
-def add_read_token(nodes: RunningNodes, observer: Observer, given: bytes | None) -> Path:
+def add_read_token(nodes: RunningNodes, observer: Observer, chosen_token: bytes | None) -> Path:
     """Store a token, put it into effect, and return its file. Raises OperationError, and what `nodes` raises."""
     files = nodes.files
     admin = files.config.admin
     if admin.token_file is None:
         raise OperationError(
-            "the nodes have no admin token, so a read-only token would restrict nobody. Set admin.token_file first"
+            "the nodes have no admin token, so a read-only token would restrict nobody",
+            Reason.CONFIGURATION,
+            advice="Set admin.token_file first",
         )
     # `old_nodes` cannot reload their settings. A newer node that still lacks the read-only token needs no check here:
     # it refuses the setting when its host checks the files, before anything is stored.
     if earlier := nodes.old_nodes:
         raise OperationError(
-            f"the release on {', '.join(earlier)} has no read-only token. Nothing was changed. Upgrade the nodes first"
+            f"the release on {', '.join(earlier)} has no read-only token. Nothing was changed",
+            Reason.OLD_RELEASE,
+            advice="Upgrade the nodes first",
         )
     observer.step("Give the nodes a read-only token")
     path = admin.read_token_file
@@ -33,8 +37,7 @@ def add_read_token(nodes: RunningNodes, observer: Observer, given: bytes | None)
         files.change_configuration(lambda document: document.setdefault("admin", {}).update(read_token_file=READ_TOKEN))
     for companion in companions(path):  # a token that was withdrawn during its rotation must not become valid again
         files.delete(companion)
-    # `given` is the content of ``--password-file``. Without that option, the token is random.
-    files.set(path, given or secrets.token_urlsafe(24).encode())
+    files.set(path, chosen_token or secrets.token_urlsafe(24).encode())
     nodes.apply()
     if not observer.dry_run:
         nodes.check_token(path)

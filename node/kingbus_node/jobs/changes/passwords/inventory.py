@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.client.connection import read_user
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document
 from kingbus_node.serve.users import UsersError, load_users
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.text_files import decode_password, decode_text
 from kingbus_node.util.tokens import clean_token
@@ -50,12 +50,12 @@ READ_TOKEN_OWNER: Final = SecretOwner(OwnerKind.ADMIN, READ_TOKEN)
 class Secret:
     """A password or token. Owners that share a file, and files that share an owner, can only change together.
 
-    `obstacle`: why it cannot be changed; '' if it can.
+    :ivar obstacle: why it cannot be changed
     """
 
     owners: tuple[SecretOwner, ...]
     files: tuple[Path, ...]
-    obstacle: str = ""
+    obstacle: Problem | None = None
 
     def __str__(self) -> str:
         return " and ".join(owner.describe() for owner in self.owners)
@@ -100,7 +100,11 @@ def select_secrets(secrets: Sequence[Secret], names: Sequence[str]) -> list[Secr
     known = {str(owner): owner.name for secret in secrets for owner in secret.owners}
     if unknown := [name for name in names if name not in (*known, *known.values())]:
         choices = ", ".join(dict.fromkeys(known.values()))
-        raise OperationError(f"the cluster has no user or account {', '.join(unknown)}: expected one of {choices}")
+        raise OperationError(
+            f"the cluster has no user or account {', '.join(unknown)}",
+            Reason.REQUEST,
+            advice=f"expected one of {choices}",
+        )
     return [secret for secret in secrets if any(str(one) in names or one.name in names for one in secret.owners)]
 
 
@@ -135,7 +139,7 @@ def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[_Use]:
         try:
             users, _ = load_users(files.shown(path))
         except UsersError as error:
-            raise OperationError(Message(error)) from error
+            raise OperationError(Message(error), Reason.FILE) from error
         for name in users:
             entries.setdefault(name, {"password_file": name})
 
@@ -155,9 +159,9 @@ def _read_entries(files: ClusterFiles, listing: Path) -> dict[str, Document]:
     try:
         listed = parse_yaml(decode_text(files.read(listing) or b"")).value or []
     except YamlError as error:
-        raise OperationError(str(files.shown(listing)), cause=error) from None
+        raise OperationError(str(files.shown(listing)), Reason.FILE, cause=error) from None
     if not isinstance(listed, list) or not all(isinstance(entry, dict) and "user" in entry for entry in listed):
-        raise OperationError(f"{files.shown(listing)}: expected a list of users, each with the key user")
+        raise OperationError(f"{files.shown(listing)}: expected a list of users, each with the key user", Reason.FILE)
     return {str(entry["user"]): entry for entry in listed}
 
 
@@ -166,13 +170,16 @@ def _secret(files: ClusterFiles, uses: Sequence[_Use]) -> Secret:
     owners = tuple(dict.fromkeys(owner for owner, _ in uses))
     paths = tuple(dict.fromkeys(file for _, file in uses if file is not None))
     contents = {path: files.read(path) for path in paths}
-    obstacle = ""
+    obstacle = None
     if any(file is None for _, file in uses):
-        obstacle = "it is not in a file of its own. Move it to one, and name that with password_file"
-    elif reasons := [*filter(None, map(files.obstacle, paths))]:  # on Kubernetes, such as an immutable Secret
-        obstacle = reasons[0]
+        advice = "Move it to one, and name that with password_file"
+        obstacle = Problem(Reason.CONFIGURATION, "it is not in a file of its own", advice=advice)
+    elif found := [*filter(None, map(files.obstacle, paths))]:  # on Kubernetes, such as an immutable Secret
+        obstacle = found[0]
     elif outside := [path for path in paths if not files.shown(path).is_relative_to(files.directory)]:
-        obstacle = f"{outside[0]} is outside {files.directory}, so the hosts would not get it. Move it there"
+        summary = f"{outside[0]} is outside {files.directory}, so the hosts would not get it"
+        obstacle = Problem(Reason.CONFIGURATION, summary, advice="Move it there")
     elif missing := [path for path, content in contents.items() if content is None]:
-        obstacle = f"{files.describe(missing[0])} does not exist. Write the current one into it"
+        summary = f"{files.describe(missing[0])} does not exist"
+        obstacle = Problem(Reason.FILE, summary, advice="Write the current one into it")
     return Secret(owners, paths, obstacle)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, RefusedError
 from kingbus_node.api.replicas import Replica
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.apply.rollout import UnreachedHostsError
 from kingbus_node.jobs.cluster_files.location import Deployment
@@ -53,10 +53,9 @@ class RunningNodes:
         try:
             self._deployment.apply()
         except UnreachedHostsError as error:
-            # Some hosts did not get the files, or did not reload them.
             if not self._force:
                 lines = [*error.hosts.values(), "Run the same command again when it is back"]
-                raise OperationError(Message.join("\n", lines)) from error
+                raise OperationError(Message.join("\n", lines), Reason.CLUSTER) from error
             self.missed.update(error.hosts)
 
     def view(self) -> ClusterView:
@@ -72,7 +71,6 @@ class RunningNodes:
             return list(settings.servers)
         source = self._client().source()
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
-        # If the status names no current source, assume the first endpoint.
         current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
         # Without failover, the endpoints that are stored in the cluster count, because the files only seed them.
         listed = stored if settings.failover.mode == "off" else settings.servers
@@ -128,7 +126,8 @@ class RunningNodes:
         """Return a client of a node that is in contact with the cluster, with the token that is current now."""
         for client in self._deployment.clients().values():
             with contextlib.suppress(AdminError):
-                # A node that does not answer, knows no leader, or may be out of date is passed over.
                 if client.status(local=True).leader and not client.stale:
                     return client
-        raise OperationError("no node is in contact with a leader. Run the same command again when one is")
+        raise OperationError(
+            "no node is in contact with a leader", Reason.CLUSTER, advice="Run the same command again when one is"
+        )

@@ -14,7 +14,7 @@ from enum import StrEnum, auto
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.changes.passwords.inventory import Secret
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.util.rotating import companions
@@ -56,7 +56,9 @@ class RotationProgress:
             stored = {} if record is None else json.loads(record)
             self._phases = {str(name): ChangePhase(phase) for name, phase in stored.items()}
         except (ValueError, AttributeError) as error:
-            raise OperationError(f"{files.directory / RECORD} is damaged, or from a later release: {error}") from error
+            raise OperationError(
+                f"{files.directory / RECORD} is damaged, or from a later release", Reason.FILE, cause=error
+            ) from error
 
     def current(self, secret: Secret) -> bytes:
         """Return the secret that the clients use."""
@@ -64,7 +66,9 @@ class RotationProgress:
         if len(values) > 1:
             names = " and ".join(map(self._files.describe, secret.files))
             raise OperationError(
-                f"{names} differ, but each of these files should contain {secret}. Give them the same content"
+                f"{names} differ, but each of these files should contain {secret}",
+                Reason.FILE,
+                advice="Give them the same content",
             )
         return values.pop()
 
@@ -124,7 +128,9 @@ class RotationProgress:
         try:
             return None if content is None else secret.decode(content)
         except (OSError, ValueError) as error:
-            raise OperationError(f"{self._files.describe(file)}: expected a text file with {secret}") from error
+            raise OperationError(
+                f"{self._files.describe(file)}: expected a text file with {secret}", Reason.FILE
+            ) from error
 
     def _write_files(self) -> None:
         if not self._dry_run:

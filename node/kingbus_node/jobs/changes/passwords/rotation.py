@@ -109,8 +109,7 @@ class Rotation:
             self._servers_accept(_in(changes, ChangePhase.ACCEPTING), servers)
         self._nodes_accept(_in(changes, ChangePhase.ACCEPTING))
         replicas = self._switch(_in(changes, ChangePhase.SWITCHING))
-        switched = {one.secret: self._reason_to_keep(one, replicas) for one in _in(changes, ChangePhase.SWITCHING)}
-        kept = {secret: readers for secret, readers in switched.items() if readers is not None}
+        kept = self._secrets_to_keep(_in(changes, ChangePhase.SWITCHING), replicas)
         waiting = [change for change in changes if change.secret in kept]
         self._discard([change for change in changes if change not in waiting], replicas, waiting)
         return kept
@@ -134,19 +133,20 @@ class Rotation:
 
     def _check_unused(self, readers: KnownReaders) -> None:
         """Refuse, unless forced, while one of these readers may be connected with the old password."""
-        # `silent` are the nodes that did not respond, so their readers are unknown.
         if readers.silent and not self._request.force:
             raise OperationError(
                 f"{', '.join(readers.silent)} did not say whether the old password is still in use. Nothing was "
-                "changed. Try again, or add --force",
+                "changed",
                 Reason.IN_USE,
+                advice="Try again, or add --force",
             )
         outdated = [reader for reader in readers.known if reader.connected and reader.old_password]
         if outdated and not self._request.force:
             raise OperationError(
-                f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}. Give "
-                "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
+                f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}",
                 Reason.IN_USE,
+                advice="Give them the new one, or name a replica with --replica. To disconnect them instead, add "
+                "--force",
             )
         if away := [reader for reader in readers.known if not reader.connected]:
             self._observer.note(f"Warning: {describe_readers(away)} will need the new password to return.")
@@ -164,17 +164,21 @@ class Rotation:
             )
         if given not in (None, change.new):
             raise OperationError(
-                f"an interrupted run has given {owner.name} another password. Finish that first, by running this "
-                "without --password-file",
+                f"an interrupted run has given {owner.name} another password",
                 Reason.UNFINISHED,
+                advice="Finish that first, by running this without --password-file",
             )
 
     def _new_change(self, secret: Secret, given: bytes | None, servers: Sequence[ServerPlan]) -> SecretChange:
         """Return a secret's change to the `given` value, or else to a random one that the `servers` accept."""
         if secret.obstacle:
-            raise OperationError(f"cannot change {secret}: {secret.obstacle}")
+            raise OperationError(f"cannot change {secret}", Reason.CONFIGURATION, cause=secret.obstacle)
         if (old := self.progress.current(secret)) == given:
-            raise OperationError(f"the new password is already {secret}. Put a different one into the --password-file")
+            raise OperationError(
+                f"the new password is already {secret}",
+                Reason.REQUEST,
+                advice="Put a different one into the --password-file",
+            )
         if given is not None:
             return SecretChange(secret, ChangePhase.ACCEPTING, old, given)
         if secret.names(OwnerKind.ACCOUNT):
@@ -188,7 +192,6 @@ class Rotation:
         for account in self._accounts(changes, servers):
             account.check()
         for change in changes:
-            # `old_nodes` run a release that accepts only one value of a secret.
             single = list(self._nodes.old_nodes) if change.secret.is_checked_by_nodes else []
             for account in self._accounts([change], servers):
                 single += [str(server.address) for server in account.with_one_password()]
@@ -200,7 +203,7 @@ class Rotation:
                 "the new password"
             )
             if not self._request.force:
-                raise OperationError(f"{problem}. To change it anyway, add --force", Reason.SETTINGS)
+                raise OperationError(f"{problem}", Reason.SETTINGS, advice="To change it anyway, add --force")
             self._observer.note(f"Warning: {problem}.")
 
     # Steps
@@ -255,22 +258,24 @@ class Rotation:
             self._nodes.apply()
         return self._with_channels(changes, ClusterChannels.change)
 
-    def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> Sequence[Replica] | None:
-        """Return None if the old secret can be discarded now. Otherwise return the known readers that may need it.
+    def _secrets_to_keep(self, changes: Sequence[SecretChange], replicas: _Replicas) -> dict[Secret, Sequence[Replica]]:
+        """Return the secrets whose old value must stay valid, each with the known readers that may need it.
 
-        That list can be empty. The secret also stays if the user has asked for that, if a server or node could not be
-        asked, or if no changed channel has its user, whose clients are then unknown.
+        One also stays without such readers: if the user has asked for that, if a server or node could not be asked, or
+        if no changed channel has its user, whose clients are then unknown.
         """
-        users = change.secret.names(OwnerKind.USER)
         policy = self._request.old
-        # Without a user of the nodes, no reader has the secret.
-        if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
-            return None
-        readers, silent = self._other_readers(change, replicas)
-        may_be_unused = policy is OldSecret.WHEN_UNUSED and not readers and replicas.users >= set(users)
-        if may_be_unused and replicas.are_all and not silent:
-            return None
-        return readers
+        kept: dict[Secret, Sequence[Replica]] = {}
+        for change in changes:
+            users = change.secret.names(OwnerKind.USER)
+            # Without a user of the nodes, no reader has the secret.
+            if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
+                continue
+            readers, silent = self._other_readers(change, replicas)
+            is_unused = not readers and not silent and replicas.are_all and replicas.users >= set(users)
+            if policy is OldSecret.LATER or not is_unused:
+                kept[change.secret] = readers
+        return kept
 
     def _other_readers(self, change: SecretChange, replicas: _Replicas) -> KnownReaders:
         """Return the readers that log in with a secret, except for the `replicas`."""

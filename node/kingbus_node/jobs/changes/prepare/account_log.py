@@ -57,8 +57,9 @@ class AccountLog:
         if not self.may_skip_binlog:
             raise OperationError(
                 f"{self._source.address} takes a new password only as text, which it would write to its binlog. "
-                "Nothing was changed. Turn strict_password_validation off while you run this",
+                "Nothing was changed",
                 Reason.SETTINGS,
+                advice="Turn strict_password_validation off while you run this",
             )
 
     def run(self, *statements: str) -> None:

@@ -146,10 +146,11 @@ def _password_clauses(
     server: ServerPlan, account: NodeAccount, *, is_logged: bool = False, requirement: str = ""
 ) -> str:
     """Return the end of a CREATE USER or ALTER USER. `requirement` is a REQUIRE clause with a space before it."""
-    # Refuse a password that is empty, or has a line break, spaces or quotes that were probably not meant as part of it.
     if hint := password_hint(account.password):
         raise OperationError(
-            f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
+            f"the password in {account.file} {hint}",
+            Reason.ACCOUNT,
+            advice="Correct it, or delete the file to get a new one",
         )
     # MySQL logs a hash in place of the password. MariaDB logs the statement as it is, and often has no TLS, so it
     # gets a hash. Only one that validates passwords strictly gets the text, in a statement that is not logged.
@@ -218,8 +219,9 @@ def refuse_anonymous_account(session: DbaSession, account: NodeAccount) -> None:
         drop = "SET sql_log_bin = 0; DROP USER" if session.job.changes_server else "DROP USER IF EXISTS"
         raise OperationError(
             f"{session.address} has an anonymous account, which would keep {account.user} from logging in from this "
-            f"machine. Run there: {drop} ''@{quote(host)}",
+            "machine",
             Reason.ACCOUNT,
+            advice=f"Run there: {drop} ''@{quote(host)}",
         )
 
 

@@ -23,16 +23,15 @@ def refuse_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bo
     """
     if why := _why_unrelated(candidate, source, is_listed=is_listed):
         raise OperationError(
-            f"{candidate.address} is neither empty nor a replica of {source.address}: it {why}. Nothing was changed. "
-            "Check its address",
+            f"{candidate.address} is neither empty nor a replica of {source.address}: it {why}. Nothing was changed",
             Reason.IN_USE,
+            advice="Check its address",
         )
 
 
 def _why_unrelated(candidate: ServerPlan, source: ServerPlan, *, is_listed: bool) -> str:
     """Return the sign that a server belongs to another topology, as a phrase that follows "it"; or ''."""
     other_channels = [channel for channel in candidate.channels if not _reads_from(channel, source)]
-    # A replica whose channels all lead to the source is related.
     if candidate.channels and not other_channels:
         return ""
     has_data = not is_empty(candidate.session)

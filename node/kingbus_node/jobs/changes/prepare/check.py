@@ -92,7 +92,6 @@ def failover_blockers(address: Address, settings: SourceSettings) -> list[Text]:
         # On MariaDB, the query for the filters hangs while commits wait for a semi-sync acknowledgement.
         filters = () if status.commits_waiting else server.binlog_filters()
         blockers: list[Text] = [*status.blockers, *filters]
-        # There is a problem if the account that reads the binlog could not log in while the server is fenced.
         if problem := server.check_replication_user(address, settings):
             blockers.append(problem)
         return blockers

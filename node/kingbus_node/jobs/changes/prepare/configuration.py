@@ -11,7 +11,7 @@ from typing import Final, get_args
 
 from kingbus_node.config.schema import Failover, SourceSettings, SourceTls, TlsMode
 from kingbus_node.dbserver.client.connection import read_password, read_user
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import rewind_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -117,8 +117,9 @@ def plan_configuration(
     settings = files.config.source
     if not request.only_candidates and request.source not in settings.servers:
         raise OperationError(
-            f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
-            "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
+            f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}",
+            Reason.CONFIGURATION,
+            advice="Name one of these as the source, correct source.endpoints, or choose another directory with --to",
         )
     failover = _plan_failover(settings, request, server, knows_rejoin=knows_rejoin, has_nodes=has_nodes)
 
@@ -164,7 +165,7 @@ def _plan_failover(
     turns_on = failover.mode == "off" and _asks_for_failover(request)
     is_standby = bool(request.standby_of or settings.standby.endpoints)  # all its servers are candidates
     if (turns_on or request.mode) and not is_standby and len(settings.servers) + len(added) < 2:
-        raise OperationError("failover needs a server to promote. Name one with --candidate")
+        raise OperationError("failover needs a server to promote", Reason.REQUEST, advice="Name one with --candidate")
     server_lists = _server_lists(failover, added, reads_only=request.reads_only)
     if turns_on:
         rejoin = request.rejoin
@@ -264,7 +265,9 @@ def name_accounts(
     if is_on and failover.admin_user_file is not None:
         user = _admin_name(files, failover.admin_user_file, request)
         if user == reader.user and failover.admin_password_file != settings.password_file:
-            raise OperationError(f"both accounts would be named {user}. Choose another name with --admin-user")
+            raise OperationError(
+                f"both accounts would be named {user}", Reason.REQUEST, advice="Choose another name with --admin-user"
+            )
         files.add(failover.admin_user_file, user.encode())
         admin = _account(files, servers, user, failover.admin_password_file, reads=user == reader.user, manages=True)
         if admin.reads:  # both settings name the same account
@@ -279,7 +282,7 @@ def _admin_name(files: ClusterFiles, user_file: Path, request: PrepareRequest) -
         return request.admin_user or ADMIN_USER
     user = text_files.read_text(user_file).strip()
     if not user or "\n" in user:
-        raise OperationError(f"{files.shown(user_file)}: expected only the account's name")
+        raise OperationError(f"{files.shown(user_file)}: expected only the account's name", Reason.FILE)
     return user
 
 
@@ -291,8 +294,9 @@ def _refuse_unused_names(
         if wanted and (account is None or account.user != wanted):
             has = "no failover" if account is None else f"the account {account.user}"
             raise OperationError(
-                f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used. Leave out the --user or "
-                "--admin-user option that names it"
+                f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used",
+                Reason.REQUEST,
+                advice="Leave out the --user or --admin-user option that names it",
             )
 
 
@@ -301,7 +305,9 @@ def _account(
 ) -> NodeAccount:
     """Return an account with the password in `file`. If that is missing, add it with one that the `servers` accept."""
     if file is None:
-        raise OperationError(f"{files.home / CONFIGURATION} names no password file for {user}. Add one")
+        raise OperationError(
+            f"{files.home / CONFIGURATION} names no password file for {user}", Reason.CONFIGURATION, advice="Add one"
+        )
     is_new = not file.exists()
     password = generate_password(server.variables for server in servers) if is_new else read_password(file)
     files.add(file, password)

@@ -36,7 +36,6 @@ def script(server: ServerPlan) -> bytes:
     """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/tasks/turn-failover-off.md.\n"
     text = header + _as_lines(_statements(server))
-    # This is empty if the plan changes none of the settings for parallel apply.
     if parallel := restoring_script(server.dialect, server.parallel.originals):
         text += f"{_PARALLEL_APPLY}\n{_as_lines(parallel)}"
     return text.encode()
@@ -73,7 +72,6 @@ def _statements(server: ServerPlan) -> Iterator[str]:
     persisted = read_persisted(server.session)
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
-    # `persist` has the settings that the plan changes with SET PERSIST, and `option_lines` those for my.cnf.
     to_persist: list[str] = [name for name in _TUNED if name in server.persist]
     if server.dialect.has_set_persist:
         to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later

@@ -71,9 +71,10 @@ def refuse_takeover(source: ServerPlan, candidates: Sequence[ServerPlan], reader
         enabled = source.variables.own_name(f"{SEMI_SYNC}enabled")
         raise OperationError(
             f"{source.address} has semi-sync replicas, on which another system's failover may rely. With failover, "
-            "Kingbus would acknowledge commits in their place, so nothing was changed. Leave out --candidate; or turn "
-            f"the other system off, run SET GLOBAL {enabled} = OFF there, and run this again",
+            "Kingbus would acknowledge commits in their place, so nothing was changed",
             Reason.IN_USE,
+            advice=f"Leave out --candidate; or turn the other system off, run SET GLOBAL {enabled} = OFF there, and "
+            "run this again",
         )
 
 

@@ -70,7 +70,7 @@ class GtidChange:
         the search for the replicas has met.
         """
         source = self._source
-        if not self._lacking:  # every server has GTIDs
+        if not self._lacking:
             return True
         is_alone = self._cluster is None and not self._followers and not obstacles  # nothing reads from the source
         # The DBA's account may not change global variables, as at a cloud provider.
@@ -192,11 +192,11 @@ class GtidChange:
     def _await_arrival(self, gtids: ExecutedSet) -> None:
         """Wait until the cluster and the replicas have the `gtids` of the first transaction."""
         source = self._source
-        # The statement has added no GTID on the source, so there is nothing whose arrival could be awaited.
         if not gtids:
             raise OperationError(
-                f"{source.address} did not log {_FIRST_TRANSACTION}. Remove its binlog filters, and run this again",
+                f"{source.address} did not log {_FIRST_TRANSACTION}",
                 Reason.SETTINGS,
+                advice="Remove its binlog filters, and run this again",
             )
         if self._cluster is not None:
             self._await_cluster("receive the first GTID", lambda view: has_reached(view.executed, gtids))

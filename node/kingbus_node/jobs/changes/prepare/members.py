@@ -156,7 +156,6 @@ class Members:
             self._source.session.observer.step(f"Look for the account {self._account.user} on the other members")
         for _ in polling(REPLICATION_TIMEOUT, _pause_after, self._source.session.tick):
             was_denied = self._visit_all()
-            # Try again only while a member denies the login, and the account may still be on its way there.
             if not (was_denied and is_coming and self._unconfirmed()):
                 break
 

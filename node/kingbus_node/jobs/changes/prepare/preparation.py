@@ -133,8 +133,9 @@ def prepare_servers(context: JobContext, request: PrepareRequest, files: Cluster
     observer = context.observer
     if failover and request.members:
         raise OperationError(
-            "--member is for a source that another system fails over, but this cluster uses Kingbus's own failover. "
-            "Name the server with --candidate instead"
+            "--member is for a source that another system fails over, but this cluster uses Kingbus's own failover",
+            Reason.REQUEST,
+            advice="Name the server with --candidate instead",
         )
     if request.standby_of:
         standby.refuse_options(files, request)
@@ -235,16 +236,17 @@ class _Preparation:
 
     def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
-        # There is no sign: the cluster's account does not read from the source, and the user has named no node.
         is_known_to_run = self._request.only_candidates
-        if not (self._is_running or is_known_to_run) and client.url == DEFAULT_URL:
+        names_nodes = client.url != DEFAULT_URL
+        if not (self._is_running or is_known_to_run or names_nodes):
             return
         try:
             cluster = read_running_cluster(client)
             if not self._is_own(cluster.view):
                 raise OperationError(
                     f"the cluster at --admin has the source {cluster.view.source}, which is not the server being "
-                    "prepared"
+                    "prepared",
+                    Reason.WRONG_SERVER,
                 )
         except (OperationError, AdminError) as error:
             if is_known_to_run or (isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED):
@@ -314,7 +316,6 @@ class _Preparation:
         self._change_settings(source)
         on_replicas = gtids.run() if gtids else []
         source.session.after_changes(partial(self._check, source, reader, None))
-        # `after_changes` skips its action in a dry run, and then returns None.
         left = source.session.after_changes(partial(self._record_members, members, account, reader))
         self._check_retention()
         return PrepareResult(files, self._servers, elsewhere=[*on_replicas, *(left or ())])
@@ -400,18 +401,15 @@ class _Preparation:
         source = self._source
         for server in self._servers:
             dialect = server.dialect
-            problem = ""
             if dialect.flavor is not source.dialect.flavor:
-                problem = (
-                    f"is {dialect.flavor}, and {source.address} is {source.dialect.flavor}: they cannot replace each "
-                    "other"
+                raise OperationError(
+                    f"{server.address} is {dialect.flavor}, and {source.address} is {source.dialect.flavor}: they "
+                    "cannot replace each other",
+                    Reason.SETTINGS,
                 )
-            elif failover and not dialect.can_be_managed:
-                problem = (
-                    f"is too old for failover: upgrade it to {'.'.join(map(str, dialect.oldest_managed))} or newer"
-                )
-            if problem:
-                raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
+            if failover and not dialect.can_be_managed:
+                advice = f"upgrade it to {'.'.join(map(str, dialect.oldest_managed))} or newer"
+                raise OperationError(f"{server.address} is too old for failover", Reason.SETTINGS, advice=advice)
 
     def _refuse_unrelated(self, listed: Sequence[Address]) -> None:
         """Refuse a candidate that may belong to another topology. `listed` are the servers that the cluster knows."""
@@ -596,7 +594,6 @@ class _Preparation:
     ) -> None:
         """Add the keys, and then the manifests, whose Secret has a copy of them."""
         configuration.plan_keys(files, keys, self._observer)
-        # The user has asked for manifests, in this run or in an earlier one.
         if self._request.kubernetes or kubernetes.has_manifests(files.directory):
             kubernetes.add_manifests(files, self._request.kubernetes, reader, admin)
 

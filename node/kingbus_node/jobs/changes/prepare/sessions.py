@@ -19,7 +19,7 @@ from kingbus_node.dbserver.facts.management import read_management
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 
 _LOCK: Final = "kingbus_prepare"
 _WITHOUT_FAILOVER: Final = "leave out --candidate and --failover, and source.failover in kingbus.yaml"
@@ -31,7 +31,7 @@ def naming(address: Address) -> Iterator[None]:
     try:
         yield
     except ServerError as error:
-        raise OperationError(str(address), cause=error) from error
+        raise OperationError(str(address), Reason.STATEMENT, cause=error) from error
 
 
 @contextlib.contextmanager
@@ -48,21 +48,21 @@ def open_servers(
     """
     with contextlib.ExitStack() as stack:
         servers = []
-        mark = f"{_LOCK}_{secrets.token_hex(8)}"
+        own_lock = f"{_LOCK}_{secrets.token_hex(8)}"
         for address in addresses:
             with naming(address):
                 own_login = logins.get(address, login) if logins else login
                 with first_login():
                     session = _log_in(own_login, address, observer, failover=failover)
                 stack.callback(session.close)
-                _lock(session, mark)
+                _lock(session, own_lock)
                 server = ServerPlan(session)
             if failover and server.group is not None:
                 raise OperationError(
                     f"{address} is a member of {server.group.kind}, which chooses its primary itself, so Kingbus must "
-                    "not manage its failover. Nothing was changed. The cluster follows a group without failover: "
-                    f"{_WITHOUT_FAILOVER}",
+                    "not manage its failover. Nothing was changed. The cluster follows a group without failover",
                     Reason.IN_USE,
+                    advice=_WITHOUT_FAILOVER,
                 )
             servers.append(server)
         yield servers
@@ -90,10 +90,10 @@ def has_same_server(server: ServerPlan, connection: Queries) -> bool:
 
     A lock tells them apart, because a new server may still have another's server_id.
     """
-    mark = f"{_LOCK}_{secrets.token_hex(8)}"
+    own_lock = f"{_LOCK}_{secrets.token_hex(8)}"
     with naming(server.address):
-        get_lock(server.session, mark, 0)
-    return bool(connection.value(f"SELECT IS_USED_LOCK('{mark}')"))
+        get_lock(server.session, own_lock, 0)
+    return bool(connection.value(f"SELECT IS_USED_LOCK('{own_lock}')"))
 
 
 def open_replica(address: Address, login: Login, observer: Observer, stack: contextlib.ExitStack) -> ServerPlan:
@@ -118,29 +118,27 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
             raise
         problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"
         if management.provider is None:  # the DBA's own server, or that of a provider which Kingbus does not recognize
-            remedy = Message(
+            advice: Text = Message(
                 f"On a provider's server no account may, so {_WITHOUT_FAILOVER}. On your own server: ", error
             )
         else:
-            remedy = Message(
-                f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
-            )
-        raise OperationError(Message(f"{problem}. Nothing was changed. ", remedy), Reason.PRIVILEGES) from error
+            advice = f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
+        raise OperationError(f"{problem}. Nothing was changed", Reason.PRIVILEGES, advice=advice) from error
 
 
-def _lock(session: DbaSession, mark: str) -> None:
+def _lock(session: DbaSession, own_lock: str) -> None:
     """Keep other commands away from the server, and refuse one that this run has already opened.
 
-    `mark` is a lock name that only this run uses, so a server that is named twice already has it taken.
+    Only this run uses `own_lock`, so a server that is named twice already has it taken.
     """
-    is_new = get_lock(session, mark, 0)
-    # None means that the server forbids GET_LOCK, as a member of a Galera cluster may.
-    if is_new is None and read_group(session) is not None:
+    is_new = get_lock(session, own_lock, 0)
+    forbids_locks = is_new is None  # as a member of a Galera cluster may
+    if forbids_locks and read_group(session) is not None:
         return  # a group has no candidates, and no other Kingbus command changes its members
     if is_new is False:
         raise OperationError(
-            f"{session.address} is a server that was already named, perhaps under another address. Name each server "
-            "only once",
+            f"{session.address} is a server that was already named, perhaps under another address",
             Reason.IN_USE,
+            advice="Name each server only once",
         )
     session.lock(name=_LOCK)

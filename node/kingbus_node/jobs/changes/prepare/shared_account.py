@@ -54,14 +54,14 @@ class SharedAccount:
         """Plan the account outside the binlog, on a source that cannot log it because of `obstacle`."""
         source = self._source
         user = self._account.user
-        # There are no statements if the account exists and has all its privileges.
         if not (statements := plan_accounts(source, [self._account], failover=False).get(user)):
             return
         if not self._log.may_skip_binlog:
             raise OperationError(
-                f"{source.address} {obstacle}, so the account {user} cannot be created there. Nothing was changed. Run "
-                "this on a primary that takes writes. To read from another member, then name that in source.endpoints",
+                f"{source.address} {obstacle}, so the account {user} cannot be created there. Nothing was changed",
                 Reason.IN_USE,
+                advice="Run this on a primary that takes writes. To read from another member, then name that in "
+                "source.endpoints",
             )
         self._statements = [UNLOGGED, *statements]
         self._session.observer.note(
@@ -119,9 +119,10 @@ class SharedAccount:
         remedy = "run this again with a new name after --user"
         if missing and not self._log.may_skip_binlog:
             raise OperationError(
-                f"{problem}. Grant it {', '.join(missing)} yourself, or {remedy}. Before you grant, check that "
-                "every replica has the account, because GRANT creates a missing one without a password",
+                f"{problem}",
                 Reason.ACCOUNT,
+                advice=f"Grant it {', '.join(missing)} yourself, or {remedy}. Before you grant, check that every "
+                "replica has the account, because GRANT creates a missing one without a password",
             )
         if missing:
             self._statements = [UNLOGGED, *plan_accounts(source, [self._account], failover=False)[user]]

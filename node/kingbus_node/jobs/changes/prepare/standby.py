@@ -27,6 +27,7 @@ def refuse_options(files: ClusterFiles, request: PrepareRequest) -> None:
     if request.kubernetes or kubernetes.has_manifests(files.directory):
         raise OperationError(
             "--standby-of is for a cluster on hosts",
+            Reason.REQUEST,
             advice="On Kubernetes, name the source in spec.source.standby, or in the chart's values",
         )
     own = {request.source, *request.candidates, *(files.config.source.servers if files.exists else ())}

@@ -75,7 +75,7 @@ def _read_optional_password(file: Path | None) -> bytes | None:
     return None if file is None else read_given_password(file)
 
 
-def _mark(action: str, name: str) -> str:
+def _record_name(action: str, name: str) -> str:
     """Return the name of the record that exists while a command changes the user's files."""
     return f".{action}-{quote(name, safe='')}"
 
@@ -101,7 +101,7 @@ class _UsersChange:
         self._users = ClusterUsers(self._files)
         # On Kubernetes, the Secret with the users may be immutable, or belong to another controller.
         if obstacle := self._files.obstacle(self._users.list_file):
-            raise OperationError(f"cannot change the users: {obstacle}")
+            raise OperationError("cannot change the users", Reason.CONFIGURATION, cause=obstacle)
         self._status = self._client.status(disconnected=True)
 
     def add(self, request: AddUserRequest) -> Place:
@@ -111,12 +111,11 @@ class _UsersChange:
         users = self._users
         given = _read_optional_password(request.password_file)
         for_account = _read_optional_password(request.account_password_file)
-        # These are the nodes' own accounts on the source.
         if options.query_as in reserved_users(self._files.config.source):
             raise OperationError(reserved_user_message(str(options.query_as)), Reason.ACCOUNT)
         # A kill can leave a new user's password file without the user. This record then still has the password.
-        mark = _mark("adding", name)
-        begun = self._files.recall(mark)
+        record = _record_name("adding", name)
+        begun = self._files.recall(record)
         if name in users.users:
             self._check_change(request, given)
             file = users.password_file(name)
@@ -129,7 +128,7 @@ class _UsersChange:
                 self._observer.note(f"Warning: {warning}.")
         # An existing user has no `file` if the list of users itself has its password or a hash.
         credentials = users.credentials(name, file) if file else {"user": name}
-        if options.query_as is None:  # the user needs no account on the source
+        if options.query_as is None:
             users.put(credentials, options, None)
         else:
             with self._source() as (source, candidates):
@@ -138,10 +137,10 @@ class _UsersChange:
                 account.set_up(options.tables)
         # `users.users` is as it was on disk, so this is a new user. A run after a kill reuses the recorded password.
         if password is not None and name not in users.users and not self._observer.dry_run:
-            self._files.remember(mark, password)
+            self._files.remember(record, password)
         self._deployment.apply()
         if not self._observer.dry_run:
-            self._files.remember(mark, None)
+            self._files.remember(record, None)
             self._check_result(name, options, password)
         return self._files.place(file or users.list_file)
 
@@ -157,26 +156,31 @@ class _UsersChange:
         if password is not None and password != users.password(name):
             raise OperationError(
                 f"{users.shown} has the user {name} with another password",
+                Reason.REQUEST,
                 advice=Message(
                     "Leave out --password-file, or change the password with ", suggest("passwords rotate", name)
                 ),
             )
-        # The user already has these options, as when the command is repeated.
         if not (keys := wanted.differences(current)):
             return
         problem = f"{users.shown} has the user {name} with other values for {', '.join(keys)}. Nothing was changed"
         # Even with ``--replace``, a user can only gain an account, and not lose or exchange the one that it has.
         if current.query_as not in (None, wanted.query_as):
             raise OperationError(
-                f"{problem}. Give --query-as {shell_words(current.query_as)}, or first remove the user"
+                problem,
+                Reason.REQUEST,
+                advice=f"Give --query-as {shell_words(current.query_as)}, or first remove the user",
             )
         if not request.replace:
             steps = f". {_FILTER_STEPS}" if "tables" in keys else ""
-            raise OperationError(f"{problem}. To change the user, give all its options and --replace{steps}")
+            raise OperationError(
+                problem, Reason.REQUEST, advice=f"To change the user, give all its options and --replace{steps}"
+            )
         if not wanted.can_replicate_all and self._may_serve_candidates(name):
             raise OperationError(
-                f"{problem}. Failover candidates may replicate as {name}, and need all data. Add another user",
+                f"{problem}. Failover candidates may replicate as {name}, and need all data",
                 Reason.IN_USE,
+                advice="Add another user",
             )
 
     def _check_result(self, name: str, options: UserOptions, password: bytes | None) -> None:
@@ -192,12 +196,14 @@ class _UsersChange:
         user = users.users.get(name)
         # An interrupted removal has left this record, which lists the user's password files. With it, a user that is
         # already gone is no mistyped name.
-        begun = self._files.recall(_mark("removing", name))
+        begun = self._files.recall(_record_name("removing", name))
         # An interrupted `add` may have left an account, most likely under the user's name.
         account = name if user is None else UserOptions.of(user).query_as
         use = self._use_of(account, name)
         if user is None and use is not _AccountUse.OWN and begun is None:
-            raise OperationError(f"{users.shown} has no user {name}. Its users are: {', '.join(users.users) or 'none'}")
+            raise OperationError(
+                f"{users.shown} has no user {name}. Its users are: {', '.join(users.users) or 'none'}", Reason.REQUEST
+            )
         if not force:
             self._refuse_if_used(name)
         if use is _AccountUse.OWN:
@@ -228,18 +234,18 @@ class _UsersChange:
         `begun` is the record of an interrupted run, which has one of the user's password files on each line.
         """
         users = self._users
-        mark = _mark("removing", name)
+        record = _record_name("removing", name)
         deleted = users.delete_passwords(name, [Path(line) for line in begun.decode().splitlines()])
         if not self._observer.dry_run:
-            self._files.remember(mark, "".join(f"{file}\n" for file in deleted).encode())
+            self._files.remember(record, "".join(f"{file}\n" for file in deleted).encode())
             if users.is_directory:  # there, a password file that outlasts its item would be a user without a filter
                 self._deployment.apply()
         users.unlist(name)
         self._deployment.apply()
         if not self._observer.dry_run:
             self._disconnect(name)
-            self._files.remember(_mark("adding", name), None)
-            self._files.remember(mark, None)
+            self._files.remember(_record_name("adding", name), None)
+            self._files.remember(record, None)
 
     def _readers(self, name: str, *, connected: bool) -> list[Replica]:
         """Return the user's replicas and CDC tools: the `connected` ones, or else those that the nodes remember."""
@@ -270,7 +276,7 @@ class _UsersChange:
         elif self._may_serve_candidates(name):
             problem = f"a failover candidate that is away may replicate as {name}"
             remedy = "Wait until it is back"
-        elif silent := self._status.silent:  # the nodes that did not respond
+        elif silent := self._status.silent:
             problem = f"{', '.join(silent)} did not say whether {name} is in use"
             remedy = "Try again"
         else:
@@ -289,10 +295,11 @@ class _UsersChange:
     @contextlib.contextmanager
     def _source(self) -> Iterator[tuple[ServerPlan, Sequence[Address]]]:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
-        # The node's status may be out of date, or names no current source.
         if self._client.stale or not (endpoint := self._status.source.endpoint):
             raise OperationError(
-                "the cluster cannot tell which server is its source", advice=Message("See ", suggest("status"))
+                "the cluster cannot tell which server is its source",
+                Reason.CLUSTER,
+                advice=Message("See ", suggest("status")),
             )
         if self._status.is_standby:
             raise OperationError(

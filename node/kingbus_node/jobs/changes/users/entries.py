@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.config.loader import leaves
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, ClusterFiles
 from kingbus_node.serve.sql.privileges import Privilege, Privileges
 from kingbus_node.serve.users import User, UsersError, load_users, plaintext_password
@@ -93,7 +93,7 @@ class ClusterUsers:
             advice = Message(
                 "Give --to the directory that ", mention("source prepare"), " or ", mention("setup"), " has written"
             )
-            raise OperationError(f"{files.directory} has no {CONFIGURATION}", advice=advice)
+            raise OperationError(f"{files.directory} has no {CONFIGURATION}", Reason.CONFIGURATION, advice=advice)
         self.files = files
         self._root = files.config.serve.users_file
         stored = files.shown(self._root)
@@ -102,7 +102,7 @@ class ClusterUsers:
         try:
             self.users, _ = load_users(stored)
         except UsersError as error:
-            raise OperationError(Message(error)) from error
+            raise OperationError(Message(error), Reason.FILE) from error
         listed = parse_yaml(decode_text(files.read(self.list_file) or b"")).value
         # `listed` is no list if the file is empty or missing, as it may be in a directory of users.
         self._entries: dict[str, Entry] = {one["user"]: one for one in listed} if isinstance(listed, list) else {}

@@ -209,7 +209,6 @@ def beyond_filter(grants: Grants, allowed: AllowedTables) -> str:
         # A stock MariaDB gives PUBLIC the database test, so those grants count only once they have a table.
         if grant.privileges.isdisjoint({SELECT, "ALL PRIVILEGES"}) or grant.grantee.strip("`") == "PUBLIC":
             continue
-        # A grant on one table is judged by that table, and any other by the whole database.
         if table is not None:
             is_allowed = allowed.allows(grant.on)
         else:

@@ -17,7 +17,7 @@ from kingbus_node.jobs.changes.users.source_account import SourceAccount
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.serve.users import User
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.suggestions import mention
 
 
@@ -55,7 +55,6 @@ class QueryAs:
         users = self._users
         account = self._account
         known = self._find_holder()
-        # Either a user already has the account, or it exists only on the source, or it is new.
         if known is not None:
             assert known.query_as is not None
             password = known.query_as.password
@@ -108,13 +107,15 @@ class QueryAs:
         self._gaps = at_source.plan(tables)
         self._planned = at_source, password
 
-    def _check(self, leak: str | None) -> None:
+    def _check(self, leak: Problem | None) -> None:
         """Refuse the account if there is a `leak`: a way in which it reads more than the user's filter allows."""
         if leak:
-            raise OperationError(f"{self._name} must not query as {self._account}: {leak}", Reason.ACCOUNT)
+            raise OperationError(f"{self._name} must not query as {self._account}", Reason.ACCOUNT, cause=leak)
 
-    def _refusal(self, problem: str, remedy: str) -> OperationError:
-        return OperationError(f"the account {self._account} {problem}. Nothing was changed. {remedy}", Reason.ACCOUNT)
+    def _refusal(self, problem: str, advice: str) -> OperationError:
+        return OperationError(
+            f"the account {self._account} {problem}. Nothing was changed", Reason.ACCOUNT, advice=advice
+        )
 
     def set_up(self, tables: TableFilter | None) -> None:
         """Carry out the `plan`, and check the result. A new account that can read too much is dropped again."""
@@ -131,11 +132,10 @@ class QueryAs:
         except (QueryError, Refused):  # such as a password that the server's policy refuses
             self._take_back(at_source)
             raise
-        # A dry run has created no account, so `after_changes` skips the login and returns None.
         if leak := self._session.after_changes(lambda: at_source.find_leak(tables)):
             self._take_back(at_source)
         self._check(leak)
-        if self._gaps:  # tables that the filter allows, but that the grants do not cover
+        if self._gaps:
             gaps = ", and ".join(self._gaps)
             self._session.observer.note(f"The grants leave out {gaps}. For a new table, run this command again.")
 

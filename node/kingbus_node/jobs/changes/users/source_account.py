@@ -38,7 +38,7 @@ from kingbus_node.jobs.changes.users.indirect_reads import Definitions, find_ind
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account, grants_with_each_role
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Problem
 
 _DENIED: Final = (ER.TABLEACCESS_DENIED_ERROR, ER.COLUMNACCESS_DENIED_ERROR, ER.DBACCESS_DENIED_ERROR, ER_VIEW_INVALID)
 """The errors for a table that an account may not read. The last is that of a view with SQL SECURITY INVOKER."""
@@ -151,8 +151,9 @@ class SourceAccount:
             if self._account.is_new and self._hosts(server):
                 raise OperationError(
                     f"{address} already has an account {user}, which would conflict with the new account on the "
-                    "source, and not work after a failover. Nothing was changed. Choose another name with --query-as",
+                    "source, and not work after a failover. Nothing was changed",
                     Reason.ACCOUNT,
+                    advice="Choose another name with --query-as",
                 )
 
     def _held(self, server: Queries) -> grants.Privileges:
@@ -210,15 +211,14 @@ class SourceAccount:
 
     def _check_may_change(self) -> None:
         """Refuse a change that cannot go through the binlog, unless it may stay on a source without candidates."""
-        # There is an obstacle if the source is a replica, is read-only, is offline in its group, or its commits hang.
         if not (obstacle := self._log.obstacle):
             return
         problem = f"{self._source.address} {obstacle}, so the account {self._account.user}"
         if self._candidates or not self._log.may_skip_binlog:
             raise OperationError(
-                f"{problem} cannot be changed there. Nothing was changed. Run this again when the cluster's source "
-                "takes writes",
+                f"{problem} cannot be changed there. Nothing was changed",
                 Reason.IN_USE,
+                advice="Run this again when the cluster's source takes writes",
             )
         self._session.observer.note(f"{problem} is changed outside its binlog, and on no other server.")
 
@@ -236,16 +236,16 @@ class SourceAccount:
         session.observer.step(f"Drop the account {self._account.user} on {session.address}")
         self._log.run(f"DROP USER IF EXISTS {self._name}")
 
-    def find_leak(self, tables: TableFilter | None) -> str:
-        """Log in with the account, and return why a user with this filter must not have it; '' if it may."""
+    def find_leak(self, tables: TableFilter | None) -> Problem | None:
+        """Log in with the account, and return why a user with this filter must not have it."""
         indirect = () if tables is None else self._read_catalog(tables).indirect_readers
         try:
             with self._logged_in() as connection:
                 # A user without a filter may read everything, so only its login is tried.
-                return "" if tables is None else self._read_leak(connection, tables, indirect)
+                return None if tables is None else self._read_leak(connection, tables, indirect)
         except ReadsBinlogError as error:
             # The binlog has the hidden tables too. The error's own advice is for a client, and tells it to reconnect.
-            return str(replace(error.problem, advice=error.remedy))
+            return replace(error.problem, advice=error.remedy)
         except (Refused, QueryError, Disconnected) as error:
             is_init_connect = error.code == ER.NEW_ABORTING_CONNECTION
             remedy = "Grant it what the server's init_connect needs" if is_init_connect else "Correct that"
@@ -255,8 +255,10 @@ class SourceAccount:
                 advice=f"{remedy}, and run the same command again",
             ) from error
 
-    def _read_leak(self, connection: ServerConnection, tables: TableFilter, indirect: Sequence[TableName]) -> str:
-        """Return how the account of this connection can read a hidden table under any of its roles, or ''.
+    def _read_leak(
+        self, connection: ServerConnection, tables: TableFilter, indirect: Sequence[TableName]
+    ) -> Problem | None:
+        """Return how the account of this connection can read a hidden table under any of its roles.
 
         `indirect` are the views and MERGE tables that may read hidden tables. Raises ReadsBinlogError.
         """
@@ -264,16 +266,19 @@ class SourceAccount:
         allowed = AllowedTables(tables, ignore_case=self._ignore_case)
         for reading in grants_with_each_role(connection):
             if scope := grants.beyond_filter(reading, allowed) or _readable_hidden_table(connection, allowed):
-                return (
-                    f"its account on the source can read {scope}, and the filter does not apply to queries. Revoke "
-                    "that SELECT, which a role or PUBLIC may have, or widen the filter"
+                return Problem(
+                    Reason.ACCOUNT,
+                    f"its account on the source can read {scope}, and the filter does not apply to queries",
+                    advice="Revoke that SELECT, which a role or PUBLIC may have, or widen the filter",
                 )
             if name := _first_readable(connection, indirect):
-                return (
-                    f"its account on the source can read {name}, which may read hidden tables. Grant it single tables "
-                    "in place of that SELECT, which a role or PUBLIC may have, or widen the filter"
+                return Problem(
+                    Reason.ACCOUNT,
+                    f"its account on the source can read {name}, which may read hidden tables",
+                    advice="Grant it single tables in place of that SELECT, which a role or PUBLIC may have, or widen "
+                    "the filter",
                 )
-        return ""
+        return None
 
 
 def _readable_hidden_table(server: Queries, allowed: AllowedTables) -> str:

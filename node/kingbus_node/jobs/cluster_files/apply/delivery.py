@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.cluster.transport.certificates import KEY
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.apply.difference import (
     FileDifference,
@@ -111,8 +111,9 @@ class Delivery:
             # A host's own key is allowed, even if other hosts have the same one.
             if names and (path in authorities or key not in own):
                 raise OperationError(
-                    f"{self._host} would get the private key {path}, as {names[0]}. Give that host a key of its own, "
-                    f"in {self._home / layout.PEER}"
+                    f"{self._host} would get the private key {path}, as {names[0]}",
+                    Reason.CONFIGURATION,
+                    advice=f"Give that host a key of its own, in {self._home / layout.PEER}",
                 )
 
     def save_record(self) -> None:

@@ -73,7 +73,7 @@ def report(files: ClusterFiles, running: Sequence[DirectoryNode], observer: Obse
 def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
     """Return the leader, or else a node that knows it. A follower may not have the latest change yet."""
     for node in running:
-        with contextlib.suppress(AdminError):  # that node does not respond, so ask the next
+        with contextlib.suppress(AdminError):
             if leader := node.ask_status().leader:
                 return next((one for one in running if one.name == leader), node)
     return None
@@ -85,7 +85,7 @@ def _overridden_by_hosts(files: ClusterFiles) -> Iterator[str]:
     A shared setting that belongs to each host, such as a listen address, counts only if a person has edited it.
     """
     for host in files.hosts:
-        shared = layout.flatten(files.document(""))
+        shared = layout.flatten(files.document(layout.NO_HOST))
         own = layout.flatten(files.document(host))
         edited = [
             key

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, write_private
 from kingbus_node.jobs.cluster_files.layout import BACKUP_TIMER, BACKUP_UNITS, INSTALLED, UNIT
 from kingbus_node.util.problems import AnyCause, Message, Text
@@ -72,7 +72,7 @@ class MachineError(OperationError):
     """A command on a host has failed. `status` is its exit code, or None after a timeout."""
 
     def __init__(self, summary: Text, status: int | None, *, cause: AnyCause = "", advice: Text = "") -> None:
-        super().__init__(summary, cause=cause, advice=advice)
+        super().__init__(summary, Reason.PROGRAM, cause=cause, advice=advice)
         self.status = status
 
     @property
@@ -89,11 +89,15 @@ class InstalledFile:
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """A host's state. `service` is the word of ``systemctl is-active``; `configuration` is None on a new machine."""
+    """A host's state. `service` is the word of ``systemctl is-active``."""
 
     service: str
     files: Mapping[str, InstalledFile]
     configuration: bytes | None
+
+    @property
+    def is_new_machine(self) -> bool:
+        return self.configuration is None
 
 
 class Machine:
@@ -115,7 +119,7 @@ done"""
         rows = [line.split()[1:] for line in lines if line.startswith(_MARK)]
         # There is a row for the service, one for the configuration, and one for each name. A missing file's is empty.
         if len(rows) != len(names) + 2:
-            raise MachineError(f"{self._host} did not list its files. Does root have a POSIX shell there?", 0)
+            raise MachineError(f"{self._host} did not list its files", 0, advice="Does root have a POSIX shell there?")
         service, configuration, *found = rows
         files = {name: InstalledFile(row[1], float(row[0])) for name, row in zip(names, found, strict=True) if row}
         text = base64.b64decode("".join(configuration[1:])) if configuration else None
@@ -220,7 +224,7 @@ done"""
         done.stderr = done.stderr.rpartition(f"{_MARK}\n")[2]
         if done.returncode:
             why = done.stderr.strip().replace(f"{_STAGE}/", "").replace("Error: ", "", 1)
-            raise MachineError(f"{self._host}: {why or f'{command[0]} exited with {done.returncode}'}", done.returncode)
+            raise MachineError(self._host, done.returncode, cause=why or f"{command[0]} exited with {done.returncode}")
         return done
 
 

@@ -12,10 +12,11 @@ from kingbus_node.admin.status import admin_url
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import ConfigStatus, Status
 from kingbus_node.api.connection import AdminError
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
 from kingbus_node.jobs.cluster_files.apply.machine import in_parallel
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, pins_keys
+from kingbus_node.jobs.cluster_files.layout import NO_HOST
 from kingbus_node.source.settings import describe_dropped_source, drops_source
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
@@ -26,8 +27,8 @@ from kingbus_node.util.suggestions import shell_words, suggest
 class DirectoryNode:
     """A node that gets its files from the cluster's directory.
 
-    `host` is "" for one that reads the configuration in the directory itself. `urls` are those at which its admin API
-    may be. `delivery` is None if the node needs none, because it reads the directory.
+    :ivar urls: those at which its admin API may be
+    :ivar delivery: a node that reads the directory itself needs none
     """
 
     name: str
@@ -129,13 +130,14 @@ def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[Direct
     status = client.status(local=True)
     urls = {member.name: member.admin for member in status.members}
     urls[status.node] = client.url
-    nodes = [DirectoryNode(name, "", [url] if url else [], files, client) for name, url in urls.items()]
+    nodes = [DirectoryNode(name, NO_HOST, [url] if url else [], files, client) for name, url in urls.items()]
     in_parallel(DirectoryNode.probe, nodes)
     for node in nodes:
         if node.reads is not None and not node.reads_directory:
             raise OperationError(
-                f"{node.name} reads {node.reads}, not {node.configuration}, and {files.directory} has no hosts. Name "
-                "the cluster's directory with --to, or change the nodes' files yourself"
+                f"{node.name} reads {node.reads}, not {node.configuration}, and {files.directory} has no hosts",
+                Reason.CONFIGURATION,
+                advice="Name the cluster's directory with --to, or change the nodes' files yourself",
             )
         # A node of an old release responds, but does not say which file it reads. It must at least be on this machine,
         # and have this directory's source or none yet.
@@ -144,8 +146,9 @@ def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[Direct
             is_here = Address(urlsplit(node.urls[0]).hostname or "", 0).is_loopback
             if not is_here or source not in (None, *map(str, files.config.source.servers)):
                 raise OperationError(
-                    f"{node.name} does not seem to read {node.configuration}, and {files.directory} has no hosts. Name "
-                    "the cluster's directory with --to, or upgrade the node"
+                    f"{node.name} does not seem to read {node.configuration}, and {files.directory} has no hosts",
+                    Reason.CONFIGURATION,
+                    advice="Name the cluster's directory with --to, or upgrade the node",
                 )
     return nodes
 
@@ -171,8 +174,9 @@ def nodes_of_hosts(files: ClusterFiles, client: AdminClient) -> tuple[list[Direc
         status = next((one for one in statuses if one.leader), None)
     elif not _is_same_cluster(status, statuses, addresses):
         raise OperationError(
-            f"{client.url} belongs to another cluster than the hosts in {files.directory}. Run "
-            f"`. {shell_words(files.directory / 'env')}`, or name that cluster's directory with --to"
+            f"{client.url} belongs to another cluster than the hosts in {files.directory}",
+            Reason.CONFIGURATION,
+            advice=f"Run `. {shell_words(files.directory / 'env')}`, or name that cluster's directory with --to",
         )
     members = status.members if status else ()
     return nodes, [member.name for member in members]
@@ -203,7 +207,9 @@ def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released
         if is_missing and not (is_released_script and pins_keys(settings)):
             raise OperationError(
                 f"{node.files.directory} turns failover off, but its source.endpoints lacks the current source. "
-                f"Nothing was changed. Set source.endpoints to [{source}], and run this again"
+                "Nothing was changed",
+                Reason.CONFIGURATION,
+                advice=f"Set source.endpoints to [{source}], and run this again",
             )
 
 
@@ -220,7 +226,7 @@ def check_source_stays_listed(nodes: Sequence[DirectoryNode]) -> None:
     for node in nodes:
         if drops_source(source, leader.config.servers, node.files.config_of(node.host).source):
             cause = Message(describe_dropped_source(source), ". Nothing was changed")
-            raise OperationError(str(node.files.directory), cause=cause)
+            raise OperationError(str(node.files.directory), Reason.CONFIGURATION, cause=cause)
 
 
 def _leader_status(nodes: Sequence[DirectoryNode]) -> Status | None:
@@ -234,4 +240,6 @@ def check_members(files: ClusterFiles, nodes: Sequence[DirectoryNode], members: 
         advice = Message(
             "Add its host with ", suggest("setup", "HOST"), ", or run ", suggest("members remove", missing[0])
         )
-        raise OperationError(f"{files.directory} has no files for the member {missing[0]}", advice=advice)
+        raise OperationError(
+            f"{files.directory} has no files for the member {missing[0]}", Reason.CONFIGURATION, advice=advice
+        )

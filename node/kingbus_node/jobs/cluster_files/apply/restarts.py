@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.api.cluster import Status
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.obstacles import leader_obstacle, node_obstacles
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.apply.machine import UNDO
 from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode, first_status
@@ -82,12 +82,14 @@ class RollingRestart:
             raise OperationError(
                 f"{node.label} must restart {reason}, but the cluster would lose its quorum while "
                 f"{', '.join(sorted(down))} is down",
+                Reason.CLUSTER,
                 advice=Message(_AGAIN, " once it is back"),
             )
         is_unknown = self._status is None and len(self._nodes) > 1  # no node responds, so this one may be needed
         if (is_needed or is_unknown) and (obstacle := self._wait(lambda: self._quorum_obstacle(node.name), _TIMEOUT)):
             raise OperationError(
                 Message(f"{node.label} must restart {reason}, but ", obstacle),
+                Reason.CLUSTER,
                 advice=Message(
                     _AGAIN, ". If the cluster cannot recover without the change, run `systemctl restart kingbus` there"
                 ),
@@ -103,7 +105,7 @@ class RollingRestart:
         node.delivery.machine.restart()
         node.delivery.note_started()
         if obstacle := self._wait(lambda: self._return_obstacle(node, is_member=node.name in known), _TIMEOUT):
-            raise OperationError(Message(f"{node.label} has restarted, but ", obstacle), advice=UNDO)
+            raise OperationError(Message(f"{node.label} has restarted, but ", obstacle), Reason.CLUSTER, advice=UNDO)
 
     def _observe(self) -> None:
         """Read the cluster's status again, from a node that knows a leader if there is one."""

@@ -16,7 +16,7 @@ from typing import Final, Self
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, RefusedError
 from kingbus_node.config.live import needs_restart
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import kubernetes, layout
 from kingbus_node.jobs.cluster_files.apply import ineffective
@@ -68,7 +68,7 @@ class UnreachedHostsError(OperationError):
     """All nodes have the change, except those on `hosts`, each of which has a message."""
 
     def __init__(self, message: Text, hosts: dict[str, Text]) -> None:
-        super().__init__(message)
+        super().__init__(message, Reason.CLUSTER)
         self.hosts = hosts
 
 
@@ -117,7 +117,8 @@ class Rollout:
             problems = [*rollout.unreached.values(), *(f"{node.label}: the node does not respond" for node in silent)]
             if require_all and problems:
                 raise OperationError(
-                    Message.join("\n", [*problems, "Nothing was changed. Repeat the command when all are up"])
+                    Message.join("\n", [*problems, "Nothing was changed. Repeat the command when all are up"]),
+                    Reason.CLUSTER,
                 )
             ineffective.record_edits(rollout.files, dict(rollout._deliveries()))
             if not rollout._options.edited:  # a routine command, which delivers earlier edits along with its own
@@ -168,17 +169,19 @@ class Rollout:
         files = self.files
         if not files.exists:
             raise OperationError(
-                f"{files.directory / CONFIGURATION} does not exist. Name the cluster's directory with --to, or run "
-                "`. cluster/env`"
+                f"{files.directory / CONFIGURATION} does not exist",
+                Reason.CONFIGURATION,
+                advice="Name the cluster's directory with --to, or run `. cluster/env`",
             )
         if unknown := [host for host in self._options.hosts if host not in files.hosts]:
             advice = Message("Add it with ", suggest("setup"))
-            raise OperationError(f"{files.directory} has no host {unknown[0]}", advice=advice)
+            raise OperationError(f"{files.directory} has no host {unknown[0]}", Reason.REQUEST, advice=advice)
         if not files.hosts and kubernetes.has_manifests(files.directory):
             manifests = files.directory / MANIFESTS
             raise OperationError(
-                f"{files.directory} is for Kubernetes, where the operator writes the nodes' files. Edit the manifests "
-                f"in {manifests}, and run `kubectl apply -f {shell_words(manifests)}`"
+                f"{files.directory} is for Kubernetes, where the operator writes the nodes' files",
+                Reason.CONFIGURATION,
+                advice=f"Edit the manifests in {manifests}, and run `kubectl apply -f {shell_words(manifests)}`",
             )
 
     def _delivery_for(self, node: DirectoryNode) -> Delivery | None:
@@ -202,6 +205,7 @@ class Rollout:
                 raise OperationError(
                     f"{self.files.directory} has a change of {', '.join(names)} that {host} does not have yet, and "
                     "that needs a restart. Nothing was changed",
+                    Reason.CONFIGURATION,
                     advice=Message("First run ", suggest("config apply"), ", or undo that change"),
                 )
         self._stage(changed, discard=True)
@@ -239,13 +243,12 @@ class Rollout:
         conflicts = []
         deliveries = dict(self._deliveries())
         self._observer.check_interrupt()
-        problems = in_parallel(_inspect_one, deliveries.values())
+        errors = in_parallel(_try_inspect, deliveries.values())
         self._observer.check_interrupt()
-        for (host, delivery), problem in zip(deliveries.items(), problems, strict=True):
-            if problem:
-                self.unreached[host] = problem
-            # A host without a configuration is a new machine.
-            elif delivery.found.configuration is None and not self._options.start:
+        for (host, delivery), error in zip(deliveries.items(), errors, strict=True):
+            if error is not None:
+                self.unreached[host] = Message(error)
+            elif delivery.found.is_new_machine and not self._options.start:
                 self.unreached[host] = Message(f"{host} has no node. Install it with ", suggest("config apply --start"))
             elif changed := delivery.difference.changed_there:
                 conflicts.append(
@@ -256,7 +259,7 @@ class Rollout:
                 f"Make the same changes in {self.files.directory}, or replace them with ",
                 suggest("config apply --overwrite"),
             )
-            raise OperationError(Message.join("\n", [*conflicts, advice]))
+            raise OperationError(Message.join("\n", [*conflicts, advice]), Reason.CONFIGURATION)
 
     def apply(self) -> list[str]:
         """Store the changes in `files`, and return once they are in effect. Return the work that is left to the user,
@@ -315,8 +318,8 @@ class Rollout:
         The staged files stay for `_commit`, unless a check fails, or the caller wants only the check and says
         `discard`.
         """
-        # A mere check leaves out new machines, which have no configuration: it would create the node's user there.
-        deliveries = [one for _, one in changed if not discard or one.found.configuration is not None]
+        # A mere check leaves out new machines: it would create the node's user there.
+        deliveries = [one for _, one in changed if not (discard and one.found.is_new_machine)]
         self._observer.check_interrupt()
         with contextlib.ExitStack() as staged:
             staged.callback(in_parallel, _discard, deliveries)
@@ -390,14 +393,14 @@ class Rollout:
         """Make the running nodes reload, and return the reason of each that must restart, by name."""
         reasons = {}
         running = [node for node in self.nodes if self._is_running(node)]
-        for node, problem in zip(running, in_parallel(self._reload_one, running), strict=True):
-            if problem:
+        for node, error in zip(running, in_parallel(self._try_reload, running), strict=True):
+            if error is not None:
                 # The node may not respond because its new settings move the admin API, which takes a restart.
                 if node.delivery is not None and node.delivery.record.new_settings and self._may_restart(node):
                     reasons[node.name] = "for its new settings"
                 else:
                     self.unreached[node.label] = Message(
-                        f"{node.label} has the files, but did not reload them: ", problem
+                        f"{node.label} has the files, but did not reload them: ", error
                     )
             elif reason := _restart_reason(node):
                 # `apply` asks the user to restart a node that runs from the directory. A routine command leaves any
@@ -415,9 +418,9 @@ class Rollout:
             self._observer.check_interrupt(_OLD_NODE_DELAY)
         return reasons
 
-    def _reload_one(self, node: DirectoryNode) -> Text:
-        """Ask a node to reload until it does. Return why it did not, or "". Raises RefusedError for invalid files."""
-        problem: Text = ""
+    def _try_reload(self, node: DirectoryNode) -> AdminError | None:
+        """Ask a node to reload until it does, or else return the last error. Raises RefusedError for invalid files."""
+        last_error = None
         for _ in polling(_RELOAD_TIMEOUT, _RELOAD_INTERVAL):
             try:
                 node.reload()
@@ -425,19 +428,18 @@ class Rollout:
                 # A refused token is tried again, because the token may be among the files that have just changed.
                 if isinstance(error, RefusedError) and error.status != HTTPStatus.UNAUTHORIZED:
                     raise
-                problem = Message(error)
+                last_error = error
             else:
-                return ""
-        return problem
+                return None
+        return last_error
 
 
-def _inspect_one(delivery: Delivery) -> Text:
-    """Inspect a host, and return why that failed, or ""."""
+def _try_inspect(delivery: Delivery) -> MachineError | None:
     try:
         delivery.inspect()
     except MachineError as error:
-        return Message(error)
-    return ""
+        return error
+    return None
 
 
 def _discard(delivery: Delivery) -> None:
@@ -460,7 +462,6 @@ def _restart_reason(node: DirectoryNode, *, is_preview: bool = False) -> str:
         return f"for {', '.join(dict.fromkeys(keys))}"
     if delivery is None:  # it runs from the cluster's directory, so no record tells what has changed since its start
         return "if its settings have changed, because its release cannot reload them" if node.is_old else ""
-    # `new_settings` and `new_unit` say that those were installed, and that the node may have started before that.
     if node.is_old and (delivery.record.new_settings or CONFIGURATION in unsent):
         return "for its new settings, which its release cannot reload"
     if delivery.record.new_unit or layout.UNIT in unsent:
@@ -483,7 +484,7 @@ def _briefly(names: Sequence[str]) -> list[str]:
 def _summary(host: str, delivery: Delivery) -> str:
     """Return the step that announces a host's delivery."""
     difference = delivery.difference
-    if delivery.found.configuration is None:  # a new machine
+    if delivery.found.is_new_machine:
         return f"Install the files on {host}"
     parts = []
     if difference.send:

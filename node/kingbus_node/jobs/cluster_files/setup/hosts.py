@@ -218,7 +218,7 @@ def _node_name(host: str) -> str:
     """Return a host name without its domain, or an IP address with dashes in place of its colons."""
     try:
         return str(ipaddress.ip_address(host)).replace(":", "-").strip("-")
-    except ValueError:  # it is no IP address
+    except ValueError:
         return host.partition(".")[0]
 
 
