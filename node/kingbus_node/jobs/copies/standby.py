@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.api.connection import AdminError
 from kingbus_node.binlog.position import GTIDS_ON
@@ -28,6 +27,13 @@ _POLL_INTERVAL: Final = 0.3
 _TRUSTS_FUNCTIONS: Final = "log_bin_trust_function_creators"  # usually ON at providers, whose customers lack SUPER
 
 
+class Mismatch(NamedTuple):
+    """A reason why an external source does not suit a standby's server."""
+
+    fact: str  # it follows the source's address
+    advice: str
+
+
 def check_external_source(session: DbaSession, cluster: ClusterView) -> None:
     """Raise OperationError unless the server, of the same flavor, can replicate from the source and then replace it."""
     metadata = cluster.state.metadata
@@ -35,38 +41,52 @@ def check_external_source(session: DbaSession, cluster: ClusterView) -> None:
     if variables is None:
         advice = Message("See ", suggest("status"), ", and try again")
         raise OperationError(f"the cluster has not read the settings of {cluster.source}", Reason.BUSY, advice=advice)
-    for problem, advice_text in _problems(session, cluster, Dialect.of(metadata.source.version), variables):
-        raise OperationError(f"{cluster.source} {problem}. Nothing was copied", Reason.SETTINGS, advice=advice_text)
+    if mismatch := _find_fill_mismatch(session, cluster, variables):
+        summary = f"{cluster.source} {mismatch.fact}. Nothing was copied"
+        raise OperationError(summary, Reason.SETTINGS, advice=mismatch.advice)
 
 
-def _problems(
-    session: DbaSession, cluster: ClusterView, source: Dialect, variables: SourceVariables
-) -> Iterator[tuple[str, str]]:
-    """Yield the phrase that follows the source's address, and the advice."""
-    own = session.dialect
-    series = ".".join(map(str, source.series))
+def find_replication_mismatch(source: Dialect, own: Dialect, server: Address, *, has_gtids: bool) -> Mismatch | None:
+    """Return why a standby's `server`, whose dialect is `own`, cannot replicate from a source of the same flavor."""
     if source.series > own.series:
-        yield (
-            f"runs {source.product} {series}, which the older {session.address} cannot replicate from",
-            f"Use servers with {source.product} {series} or newer",
+        return Mismatch(
+            f"runs {_release(source)}, which the older {server} cannot replicate from",
+            f"Use servers with {_release(source)} or newer",
         )
+    if not has_gtids:
+        return Mismatch(
+            "has no GTIDs, which a standby needs",
+            "Have its administrator set enforce_gtid_consistency = ON, and then gtid_mode step by step to ON, there "
+            "and at its replicas: see docs/tasks/turn-gtids-on.md",
+        )
+    return None
+
+
+def _find_fill_mismatch(session: DbaSession, cluster: ClusterView, variables: SourceVariables) -> Mismatch | None:
+    """Return why the server cannot get a copy of the source, and keep it up to date."""
+    metadata = cluster.state.metadata
+    source = Dialect.of(metadata.source.version)
+    own = session.dialect
     # The grant tables had another layout before these versions.
     oldest = (10, 4) if source.is_mariadb else (8, 0)
     if source.series < oldest <= own.series:
-        yield (
-            f"runs {source.product} {series}, whose accounts cannot be copied to {session.address}",
+        return Mismatch(
+            f"runs {_release(source)}, whose accounts cannot be copied to {session.address}",
             f"Upgrade it, or a replica of it, to {source.product} {oldest[0]}.{oldest[1]} or newer first",
         )
-    if cluster.by_position or cluster.state.metadata.gtid_mode != GTIDS_ON:
-        yield (
-            "has no GTIDs, which a takeover needs",
-            "Have its administrator set enforce_gtid_consistency = ON, and then gtid_mode step by step to ON",
-        )
+    has_gtids = not cluster.by_position and metadata.gtid_mode == GTIDS_ON
+    if mismatch := find_replication_mismatch(source, own, session.address, has_gtids=has_gtids):
+        return mismatch
     if variables.binlog_filters:
-        yield (
+        return Mismatch(
             f"has {variables.binlog_filters}, so a part of a copy would go out of date",
             "Have its administrator remove that filter",
         )
+    return None
+
+
+def _release(dialect: Dialect) -> str:
+    return f"{dialect.product} {'.'.join(map(str, dialect.series))}"
 
 
 def accept_same_functions(session: DbaSession, cluster: ClusterView) -> None:

@@ -29,6 +29,7 @@ from kingbus_node.jobs.changes.prepare.configuration import describe_ca_trust, p
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import has_same_server, naming
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, Document, fingerprint, pins_keys
+from kingbus_node.jobs.copies.standby import Mismatch, find_replication_mismatch
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.pem import read_pem
 from kingbus_node.util.problems import Message, Text
@@ -147,7 +148,9 @@ class ExternalSource:
             self._observer.step(f"Check {endpoint.address}, without changing it")
             with naming(endpoint.address):
                 for server in servers:
-                    _refuse_mismatch(endpoint, server)
+                    if mismatch := _find_mismatch(endpoint.connection, server):
+                        summary = f"{endpoint.address} {mismatch.fact}. Nothing was changed"
+                        raise OperationError(summary, Reason.SETTINGS, advice=mismatch.advice)
                 info = check.check_source(endpoint.connection, settings.for_external_source(), register=not is_read)
             self.hides_writer |= info.replicates
             for warning in info.warnings:
@@ -192,25 +195,20 @@ class ExternalSource:
                 )
 
 
-def _refuse_mismatch(endpoint: _Endpoint, server: ServerPlan) -> None:
-    """Refuse a source whose transactions one of the standby's servers could not apply."""
-    source = endpoint.connection
+def _find_mismatch(source: ServerConnection, server: ServerPlan) -> Mismatch | None:
+    """Return why one of the standby's servers could not apply the source's transactions."""
     theirs = source.dialect
     ours = server.dialect
+    if theirs.flavor is not ours.flavor:
+        return Mismatch(f"is {theirs.flavor}, and {server.address} is {ours.flavor}", f"Use {theirs.flavor} servers")
+    has_gtids = not theirs.has_gtid_mode or read_variable(source, "gtid_mode") == "ON"
+    if mismatch := find_replication_mismatch(theirs, ours, server.address, has_gtids=has_gtids):
+        return mismatch
     names = read_variable(source, "lower_case_table_names")
     own_names = server.variables["lower_case_table_names"]
-    if theirs.flavor is not ours.flavor:
-        problem = f"is {theirs.flavor}, and {server.address} is {ours.flavor}"
-        advice = f"Use {theirs.flavor} servers"
-    elif theirs.series > ours.series:
-        problem = f"is {theirs.version_text}, which is newer than {ours.version_text} on {server.address}"
-        advice = f"Use servers of {'.'.join(map(str, theirs.series))} or newer"
-    elif theirs.has_gtid_mode and (mode := read_variable(source, "gtid_mode")) != "ON":
-        problem = f"has gtid_mode = {mode}, and a standby needs GTIDs"
-        advice = "Turn them on there and at its replicas: see docs/tasks/turn-gtids-on.md"
-    elif names is not None and (names == "0") != (own_names == "0"):
-        problem = f"has lower_case_table_names = {names}, and {server.address} has {own_names}"
-        advice = f"Initialize {server.address} again with lower_case_table_names = {names}"
-    else:
-        return
-    raise OperationError(f"{endpoint.address} {problem}. Nothing was changed", Reason.SETTINGS, advice=advice)
+    if names is not None and (names == "0") != (own_names == "0"):
+        return Mismatch(
+            f"has lower_case_table_names = {names}, and {server.address} has {own_names}",
+            f"Initialize {server.address} again with lower_case_table_names = {names}",
+        )
+    return None
