@@ -6,6 +6,7 @@ import base64
 import time
 
 import pytest
+from support.servers.providers import ADMIN_PASSWORD, ADMIN_USER, HEARTBEAT, RDS, Service, imitate, start_service
 from support.tools import helm
 
 from e2e.database_chart import Database
@@ -39,12 +40,10 @@ def test_database_moves_into_the_chart_without_a_lost_commit(database: Database,
     stage = database.stage
     old = stage.pool.server("mysql-8.0", {"bind-address": "*"})
     old.sql(*SCHEMA, *MOVER)  # its account `app` has the name of the chart's, and no password
-    del database.values["archive"], database.values["application"]
     stage.secret("old", password="moving")
-    standby = {"host": environment("E2E_ADDRESS"), "port": old.port, "username": "mover", "existingSecret": "old"}
 
     with Ledger(old.port, "app", clients=4, pause=0.1) as before:
-        database.start_helm("install", *WAIT, program=helm.ensure_4(), standby=standby | {"tlsMode": "Required"})
+        install_standby(database, port=old.port, username="mover", tlsMode="Required")
         reader = start_reader(database)
         old.sql(*SAME_NAMES)
         assert_is_standby(database, old, reader)
@@ -54,6 +53,41 @@ def test_database_moves_into_the_chart_without_a_lost_commit(database: Database,
         seconds = time.monotonic() - started
     with capsys.disabled():
         print(f"\nthe takeover's command took {seconds:.1f} s")
+
+    assert_has_moved(database, old, reader, before)
+
+
+@pytest.mark.timeout(1800)
+def test_imitated_rds_moves_into_the_chart_by_a_change_of_values(database: Database) -> None:
+    stage = database.stage
+    old, endpoint = start_service(stage.pool, "mysql-8.0", RDS, host=environment("E2E_ADDRESS"))
+    old.sql("SET sql_log_bin = 0", "CALL mysql.rds_set_configuration('binlog retention hours', 168)")
+    old.sql(*SCHEMA)
+    stage.secret("old", password=ADMIN_PASSWORD)
+
+    with Ledger(old.port, "app", clients=4, pause=0.1) as before:
+        install_standby(database, port=endpoint.port, username=ADMIN_USER, tlsMode="Disabled")
+        reader = start_reader(database, imitates=RDS)
+        old.sql(*HEARTBEAT)
+        assert_is_standby(database, old, reader)
+        old.sql("SET GLOBAL read_only = ON")
+        standby = database.values["standby"]
+        database.start_helm("upgrade", program=helm.ensure_4(), standby=standby | {"takeOver": True})
+        stage.wait(lambda: stage.condition("Standby")["reason"] == "TakenOver", "the takeover")
+        database.values["standby"] = standby
+
+    assert_has_moved(database, old, reader, before)
+
+
+def install_standby(database: Database, **values: object) -> None:
+    del database.values["archive"], database.values["application"]
+    standby = {"host": environment("E2E_ADDRESS"), "existingSecret": "old", **values}
+    database.start_helm("install", *WAIT, program=helm.ensure_4(), standby=standby)
+
+
+def assert_has_moved(database: Database, old: Server, reader: Server, before: Ledger) -> None:
+    """The chart has every commit, the old values undo nothing, and the reader goes on through a failover."""
+    stage = database.stage
     assert database.lost_commits(before.confirmed, routed_pod(database)) == []
     assert rows(database, routed_pod(database)) == rows_of(old)
 
@@ -67,10 +101,12 @@ def test_database_moves_into_the_chart_without_a_lost_commit(database: Database,
     assert not status(reader).broken
 
 
-def start_reader(database: Database) -> Server:
+def start_reader(database: Database, imitates: Service | None = None) -> Server:
     """Start a replica that reads the whole log from the cluster."""
     password = base64.b64decode(str(dig(database.stage.get("secret", "shop-replicas"), "data", "repl"))).decode()
     reader = database.stage.server()
+    if imitates:
+        imitate(reader, imitates)  # for the tables that the provider's heartbeat writes
     host = f"shop-replicas.{database.stage.namespace}"
     replicate(reader, Upstream(3306, "repl", password, host), options=", SOURCE_SSL = 1")
     return reader

@@ -9,6 +9,7 @@ from pathlib import Path
 import yaml
 
 from kingbus_node.api.cluster import Status
+from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.releases import RELEASES
@@ -139,3 +140,20 @@ class Site:
             (node.directory / "kingbus.yaml").write_text(yaml.safe_dump(node.configuration(), sort_keys=False))
         for node in self.cluster.running:
             send_command(node, "POST", "/v1/config/reload")
+
+
+def application_port(request, sites: Sequence[Site]) -> int:
+    """Return a port that leads to the source of the first of these sites that has one."""
+
+    def route():
+        source = next(filter(None, (site.source() for site in sites)), None)
+        return None if source is None else ("127.0.0.1", source.port)
+
+    forwarder = Forwarder(route)
+    request.addfinalizer(forwarder.close)
+    return forwarder.port
+
+
+def wait_for_commits(ledger) -> None:
+    before = ledger.progress
+    wait_until(lambda: ledger.progress > before + 5, 60, "commits")

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
-from support.standby import Site, standby_section
+from support.standby import Site, application_port, standby_section, wait_for_commits
 
-from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -32,21 +31,6 @@ def start_regions(pool, release, tmp_path, **options):
     return east, west
 
 
-def application_port(request, *sites):
-    def route():
-        source = next(filter(None, (site.source() for site in sites)), None)
-        return None if source is None else ("127.0.0.1", source.port)
-
-    forwarder = Forwarder(route)
-    request.addfinalizer(forwarder.close)
-    return forwarder.port
-
-
-def wait_for_commits(ledger):
-    before = ledger.progress
-    wait_until(lambda: ledger.progress > before + 5, 60, "commits")
-
-
 @pytest.mark.parametrize(
     ("release", "changes"),
     [(MARIADB, 2), *(pytest.param(release, 10, marks=pytest.mark.long) for release in (MYSQL, MARIADB))],
@@ -57,7 +41,7 @@ def test_clusters_change_roles_without_losing_a_commit(request, pool, release, c
 
     # Some clients write to one server all the time, whatever its role.
     direct = [server.port for server in servers]
-    with Ledger(application_port(request, primary, standby), APPLICATION, clients=2, direct=direct) as ledger:
+    with Ledger(application_port(request, [primary, standby]), APPLICATION, clients=2, direct=direct) as ledger:
         with pytest.raises(CommandRefused, match="still takes writes"):
             standby.post(TAKE_OVER)
         for _ in range(changes):
@@ -88,7 +72,7 @@ def test_cluster_takes_its_source_back_and_the_other_then_refuses(request, pool,
     east, west = start_regions(pool, release, tmp_path)
     first = east.source()
 
-    with Ledger(application_port(request, east, west), APPLICATION, clients=2) as ledger:
+    with Ledger(application_port(request, [east, west]), APPLICATION, clients=2) as ledger:
         wait_for_commits(ledger)
         east.post(HAND_OVER)
         east.post(TAKE_OVER, {"to": f"127.0.0.1:{first.port}"})

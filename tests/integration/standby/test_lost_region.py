@@ -8,12 +8,14 @@ from dataclasses import dataclass
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
-from support.standby import Site, name, standby_section
+from support.standby import Site, application_port, name, standby_section, wait_for_commits
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
 
 TAKE_OVER, HAND_OVER = "/v1/source/take-over", "/v1/source/hand-over"
 BOTH = pytest.mark.parametrize("release", [MARIADB, MYSQL])
@@ -21,7 +23,7 @@ BOTH = pytest.mark.parametrize("release", [MARIADB, MYSQL])
 
 @dataclass
 class Regions:
-    """East was the primary, and is back. West has taken over meanwhile. Each has a DBA whom the other does not know."""
+    """East is the primary until it is lost, and West takes over. Each has a DBA whom the other does not know."""
 
     east: Site
     west: Site
@@ -30,6 +32,14 @@ class Regions:
 
     @classmethod
     def after_loss(cls, pool, release, directory, setup=(), **options) -> Regions:
+        regions = cls.start(pool, release, directory, setup, **options)
+        regions.east.cluster.kill()
+        regions.take_over_without_east()
+        regions.bring_east_back()
+        return regions
+
+    @classmethod
+    def start(cls, pool, release, directory, setup=(), **options) -> Regions:
         east = Site.start(pool, release, directory / "east", number=1, **options)
         old, candidate = east.servers
         wait_writable(east)
@@ -46,14 +56,16 @@ class Regions:
         wait_caught_up(old, new)
         for site in (east, west):
             add_dba(site)
-
-        east.cluster.kill()
-        west.wait(lambda found: found.source.state != "connected", "the loss of East")
-        west.run("source", "take-over", "--accept-loss")
-        insert(new, range(10, 20), "west")  # more than East will, and with the same keys
-        east.cluster.start()
-        wait_writable(east)
         return cls(east, west, old, new)
+
+    def take_over_without_east(self) -> None:
+        self.west.wait(lambda found: found.source.state != "connected", "the loss of East")
+        self.west.run("source", "take-over", "--accept-loss")
+        insert(self.new, range(10, 20), "west")  # more than East will, and with the same keys
+
+    def bring_east_back(self) -> None:
+        self.east.cluster.start()
+        wait_writable(self.east)
 
     def write_errant(self) -> None:
         insert(self.old, range(10, 12), "errant")
@@ -77,7 +89,11 @@ class Regions:
         return self.rewind(server, f"--against={name(self.new)}", self.west_login)
 
     def assert_roles_can_change(self) -> None:
-        """Check that East follows West, takes over again, and that no server has an errant row."""
+        self.change_roles()
+        self.assert_servers_are_equal()
+
+    def change_roles(self) -> None:
+        """Check that East follows West, and let it take over again."""
         east, west = self.east, self.west
         insert(self.new, [30], "west")
         west.wait(lambda found: not found.takeover.late_gtids, "the end of the report of East's commits")
@@ -88,7 +104,10 @@ class Regions:
         insert(self.old, range(40, 45), "east")
         east.wait_protected()
         west.wait_ready()
-        for server in (east.servers[1], self.new):
+
+    def assert_servers_are_equal(self) -> None:
+        """Check also that no server has an errant row."""
+        for server in (self.east.servers[1], self.new):
             wait_caught_up(self.old, server)
             assert differences(self.old, server) == []
         items = self.old.sql("SELECT item, COUNT(*) FROM shop.orders GROUP BY item ORDER BY item")
@@ -144,6 +163,40 @@ def test_errant_transactions_of_a_returned_region_are_saved_and_rewound(pool, re
 
     assert [b"errant" in file.read_bytes() for file in east.directory.glob("errant-*.binlog")] == [True, True]
     regions.assert_roles_can_change()
+
+
+@pytest.mark.long
+@BOTH
+def test_region_is_lost_and_takes_over_again_under_writers(request, pool, release, tmp_path):
+    regions = Regions.start(pool, release, tmp_path)
+    east, west = regions.east, regions.west
+    Ledger.create(regions.old)
+    with Ledger(regions.old.port, APPLICATION, clients=2, timeout=2) as in_east:
+        wait_for_commits(in_east)
+        wait_caught_up(regions.old, regions.new)
+        replicated = {row[0]: row[1] for row in regions.new.sql(f"SELECT list, MAX(entry) FROM {TABLE} GROUP BY list")}
+        east.cluster.kill()
+    regions.take_over_without_east()
+    rows = regions.new.sql(f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")
+    assert Ledger.compare(replicated, rows) == []
+
+    regions.new.sql(f"DELETE FROM {TABLE}")  # the next clients begin their lists anew
+    routed = [west]  # not East, while it is back and writable
+    with Ledger(application_port(request, routed), APPLICATION, clients=2, pause=0.05) as ledger:
+        wait_for_commits(ledger)
+        regions.bring_east_back()
+        regions.write_errant()
+        east.run("source", "hand-over", "--accept-loss")
+        routed.append(east)
+        for server in east.servers:
+            regions.rewind_and_compare(server)
+        wait_for_commits(ledger)
+        regions.change_roles()
+        wait_for_commits(ledger)
+
+    assert east.source() is regions.old
+    assert ledger.lost_commits(regions.old) == []
+    regions.assert_servers_are_equal()
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ from support.workloads.repeating import repeating
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, connect
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PREPARE = "kingbus source prepare db1:3306 --candidate db2:3306 --standby-of old:3306 --standby-defaults-file old.cnf"
@@ -64,6 +65,14 @@ def add_candidate(site: Site, name: str) -> None:
         site.type(command)
 
 
+def start_reader(site: Site, pool, release: str) -> Server:
+    """Start a replica that reads the whole log from the cluster."""
+    reader = pool.server(release)
+    password = (site.shell.directory / "cluster/repl.password").read_text().strip()
+    replicate(reader, Upstream(3306, password=password, host=f"{site.shell.network}1"))
+    return reader
+
+
 def insert(server: Server, value: int) -> None:
     with closing(connect(server.port, user="app", password="writes")) as application:
         application.query(f"INSERT INTO shop.t VALUES ({value})")
@@ -83,7 +92,7 @@ def accounts(server: Server) -> object:
     ("old_release", "new_release", "nodes"),
     [("mariadb-10.11", "mariadb-10.11", 1), ("mysql-8.0", "mysql-8.4", 3), ("rds", "mysql-8.4", 1)],
 )
-def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old_release, nodes):
+def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old_release, new_release, nodes):
     old = start_old_source(site, pool, old_release)
     db1, db2 = site.servers["db1"], site.servers["db2"]
     numbers = itertools.count(1)
@@ -102,6 +111,7 @@ def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old
         site.prepare(PREPARE)
         first, second = (line for line in site.output.splitlines() if line.startswith("    kingbus candidates add"))
         set_up(site, nodes)
+        reader = start_reader(site, pool, new_release)
         site.type(first)
         site.type(f"{second} --method dump")  # a clone of db1 would need a service manager to restart db2
         old.sql("DROP USER kingbus")
@@ -118,7 +128,9 @@ def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old
     db1.kill()
     site.type("kingbus source promote db2:3306")
     insert(db2, last + 1)
-    assert db2.sql("SELECT a FROM shop.t ORDER BY a") == [(number,) for number in (*committed, last, last + 1)]
+    wait_caught_up(db2, reader)
+    for server in (db2, reader):
+        assert server.sql("SELECT a FROM shop.t ORDER BY a") == [(number,) for number in (*committed, last, last + 1)]
 
 
 @pytest.mark.timeout(900)

@@ -97,14 +97,17 @@ class Endpoint(CuttingProxy):
     also finds `variables`.
     """
 
-    def __init__(self, target_port: int, refuses: str = "", variables: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, target_port: int, refuses: str = "", variables: Mapping[str, str] | None = None, host: str = "127.0.0.1"
+    ) -> None:
+        self.host = host
         self.refuses, self.variables = refuses, variables or {}
         self.variables_table = "performance_schema.global_variables"
-        super().__init__(target_port)
+        super().__init__(target_port, host)
 
     @property
     def address(self) -> str:
-        return f"127.0.0.1:{self.port}"
+        return f"{self.host}:{self.port}"
 
     def _send_upward(self, client: socket.socket, server: socket.socket) -> None:
         with suppress(OSError):
@@ -131,7 +134,7 @@ class Endpoint(CuttingProxy):
 
 
 def start_service(
-    pool: Pool, release: str, service: Service, options: Options | None = None
+    pool: Pool, release: str, service: Service, options: Options | None = None, host: str = "127.0.0.1"
 ) -> tuple[Server, Endpoint]:
     """Start a server as the service would, and its endpoint. It has no TLS, so that the endpoint sees the SQL. root
     stands for the provider's own account.
@@ -139,7 +142,7 @@ def start_service(
     own: Options = {"skip-ssl": None} if release.startswith(("mariadb", "mysql-5")) else {"tls-version": ""}
     server = pool.server(release, {**own, **service.options, **(options or {})})
     imitate(server, service)
-    endpoint = Endpoint(server.port, service.refuses, service.variables)
+    endpoint = Endpoint(server.port, service.refuses, service.variables, host)
     if server.flavor is Flavor.MARIADB:
         endpoint.variables_table = "information_schema.GLOBAL_VARIABLES"
     return server, pool.add_proxy(endpoint)
