@@ -83,14 +83,10 @@ def test_cluster_tasks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     reader.watch(MONITOR, CHECK, until="^Healthy")
     recover_from_lost_quorum(reader)
 
-    for heading in (
-        "## 1. Prepare in advance",
-        "## 2. Let the replica catch up",
-        "## 3. Switch",
-        "## 4. Rejoin the old source as a replica",
-    ):
-        if db1.flavor is Flavor.MYSQL or "advance" not in heading:  # MariaDB has no public key
-            reader.follow(PROMOTE, heading)
+    db1.sql("SET GLOBAL read_only = ON")
+    reader.follow(PROMOTE, RUN)
+    if db1.flavor is Flavor.MARIADB:
+        db1.sql("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
     db2.sql("INSERT INTO shop.t VALUES (3)", "CREATE DATABASE other")
     replicate(db1, Upstream(3306, password=(first / "repl.password").read_text().strip(), host=f"{shell.network}2"))
     wait_caught_up(db2, db1)
