@@ -40,7 +40,7 @@ from compatibility.recording import (
 )
 from compatibility.versions import FIRST, LATEST, RELEASES, WITH_DOUBTS, WITH_TUNING, Version, cluster_of, some_long
 from kingbus_node.archive.select_archive import open_archive
-from kingbus_node.archive.verify import walk
+from kingbus_node.archive.verify import ArchiveGap, walk
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.servers.compare import table_sums
@@ -132,7 +132,7 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, release: str, 
     )
 
     objects = list(walk(open_archive(load_archive_config(config).archive), 1))
-    assert [problem for problem in objects if isinstance(problem, str)] == []
+    assert [gap for gap in objects if isinstance(gap, ArchiveGap)] == []
     assert len(objects) == expected.archive_objects[kind]
 
     verified = verify_archive(host)

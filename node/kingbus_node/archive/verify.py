@@ -31,11 +31,22 @@ def _next_entry(obj: ObjectMetadata) -> int:
     return obj.last + 1
 
 
+@dataclass(frozen=True, slots=True)
+class ArchiveGap:
+    """A place at which the archive lacks transactions, as when an object is missing or unreadable."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return self.reason
+
+
 def walk(
     catalog: ArchiveCatalog, index: int | None, step: Callable[[ObjectMetadata], int] = _next_entry
-) -> Iterator[tuple[ObjectMetadata, bytes] | str]:
-    """Yield the objects from entry `index` on, and a message for each gap or unreadable one. `step` returns the entry
-    with which to continue after an object. Raises BucketError.
+) -> Iterator[tuple[ObjectMetadata, bytes] | ArchiveGap]:
+    """Yield the objects from entry `index` on, and the gaps between them. Raises BucketError.
+
+    `step` returns the entry with which to continue after an object.
     """
     while index is not None:
         problem = ""
@@ -53,9 +64,9 @@ def walk(
                 continue
             following = catalog.first_from(index + 1)
         if problem:
-            yield problem
+            yield ArchiveGap(problem)
         elif following is not None:
-            yield f"no object holds the entries {index} to {following - 1}"
+            yield ArchiveGap(f"no object holds the entries {index} to {following - 1}")
         index = following
 
 
@@ -80,7 +91,7 @@ def walk_past_cold(
     start: int,
     step: Callable[[ObjectMetadata], int] = _next_entry,
     on_cold: Callable[[str], None] | None = None,
-) -> Iterator[tuple[ObjectMetadata, bytes] | str | ColdRun]:
+) -> Iterator[tuple[ObjectMetadata, bytes] | ArchiveGap | ColdRun]:
     """Like `walk`, but yield one `ColdRun` for consecutive objects in cold storage. `on_cold` gets each one's URL."""
     index = catalog.first_from(start)
     run = None
@@ -209,8 +220,8 @@ class Verification:
         for found in walk_past_cold(catalog, first, step, self.on_cold):
             if isinstance(found, ColdRun):
                 yield from self._take_cold(scan, found)
-            elif isinstance(found, str):
-                yield from self._take_problem(scan, found)
+            elif isinstance(found, ArchiveGap):
+                yield from self._take_problem(scan, found.reason)
             else:
                 yield from self._take_object(scan, *found)
             if scan.is_past(stop):

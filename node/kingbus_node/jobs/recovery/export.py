@@ -21,7 +21,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import EventBlock, LargeEvent
 from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
@@ -64,17 +64,16 @@ def export_transactions(context: JobContext, request: ExportRequest) -> ExportRe
     target = request.target
     gtids = _missing_gtids(status.source) if request.gtids is None else request.gtids
     wanted = _checked(gtids, status.gtid)
-    # The target is an open stream, such as standard output.
     if not isinstance(target, Path):
         return ExportResult(None, gtids, _download(context.client, wanted, target))
     path = target / _DEFAULT_NAME if target.is_dir() else target
     if path.exists() and not request.overwrite:
-        raise OperationError(f"{path} already exists: give --overwrite to replace it")
+        raise OperationError(f"{path} already exists", Reason.FILE, advice="give --overwrite to replace it")
     try:
         with whole_file(path, temporary=f"{path.name}.part") as out:
             return ExportResult(str(path), gtids, _download(context.client, wanted, out))
     except OSError as error:
-        raise OperationError(f"cannot write to {path}: {error}") from error
+        raise OperationError(f"cannot write to {path}", Reason.FILE, cause=error) from error
 
 
 def _missing_gtids(source: Source) -> str:
@@ -82,8 +81,9 @@ def _missing_gtids(source: Source) -> str:
     if source.missing_transactions and source.missing_transactions.gtids:
         return source.missing_transactions.gtids
     raise OperationError(
-        f"status lists no transactions that the source lacks (its state is {source.state}). To export certain "
-        "transactions anyway, name them with --gtids"
+        f"status lists no transactions that the source lacks (its state is {source.state})",
+        Reason.REQUEST,
+        advice="To export certain transactions anyway, name them with --gtids",
     )
 
 
@@ -101,7 +101,7 @@ def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
                 with closing(binlogs.read(FilePosition(file.name, FIRST_POSITION))) as chunks:
                     count += _copy(chunks, wanted, out)
         except BinlogError as error:
-            raise OperationError(f"cannot read {file.name}: {error}") from error
+            raise OperationError(f"cannot read {file.name}", Reason.BINLOGS, cause=error) from error
     if str(wanted):  # these GTIDs were in none of the files
         raise _not_found(wanted)
     out.flush()
@@ -112,7 +112,9 @@ def _checked(gtids: str, known: Gtid) -> WantedGtids:
     """Parse the GTIDs, and refuse at once those that the cluster cannot have."""
     wanted: WantedGtids
     if not known.executed:
-        raise OperationError("the cluster has no transactions with GTIDs: export whole files instead")
+        raise OperationError(
+            "the cluster has no transactions with GTIDs", Reason.NO_GTIDS, advice="export whole files instead"
+        )
     try:
         if ":" in known.executed:  # MySQL's GTIDs have colons, and MariaDB's have none
             wanted = WantedSet(normalize_gtids(gtids))
@@ -130,6 +132,7 @@ def _checked(gtids: str, known: Gtid) -> WantedGtids:
 def _not_found(wanted: WantedGtids) -> OperationError:
     return OperationError(
         f"the cluster's binlogs do not have all of {wanted}",
+        Reason.BINLOGS,
         advice=Message(suggest("binlogs list"), " shows what they have: name a part of that with --gtids"),
     )
 

@@ -56,19 +56,21 @@ def check_applier_settings(session: DbaSession, tables: Iterable[TableName]) -> 
     settings = read_row_event_settings(session)
     if settings.rewrites_databases:
         raise CannotUndoError(
-            f"replicate_rewrite_db on {session.address} could send the rows to another database. Restart the server "
-            "without that option",
+            f"replicate_rewrite_db on {session.address} could send the rows to another database",
             Obstacle.SETTINGS,
+            advice="Restart the server without that option",
         )
     # In the mode IDEMPOTENT, an insert replaces a row with the same key instead of failing.
     if settings.overwrites_rows:
         raise CannotUndoError(
-            f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",
+            f"slave_exec_mode on {session.address} lets an undone delete overwrite another row",
             Obstacle.SETTINGS,
+            advice="Set it to STRICT",
         )
     # Row events normally run no triggers, but MariaDB has a setting for that.
     if settings.runs_triggers and any(has_triggers(session, table) for table in tables):
         raise CannotUndoError(
-            f"slave_run_triggers_for_rbr on {session.address} would run the triggers again. Set it to NO",
+            f"slave_run_triggers_for_rbr on {session.address} would run the triggers again",
             Obstacle.SETTINGS,
+            advice="Set it to NO",
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import StrEnum, auto
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util.problems import AnyCause, Text
 
 
@@ -51,7 +51,7 @@ class CannotUndoError(OperationError):
     """The rows must come from a copy instead. The tables are unchanged, unless the obstacle is DIFFERS."""
 
     def __init__(self, summary: Text, obstacle: Obstacle, *, cause: AnyCause = "", advice: Text = "") -> None:
-        super().__init__(summary, cause=cause, advice=advice)
+        super().__init__(summary, Reason.CANNOT_UNDO, cause=cause, advice=advice)
         self.obstacle = obstacle
 
     @property

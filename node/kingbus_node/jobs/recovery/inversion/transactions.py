@@ -62,6 +62,7 @@ class Transaction:
     is_prepared: bool = False  # by XA PREPARE: a later transaction commits it or rolls it back
     kinds: set[tuple[ChangeKind, ...]] = field(default_factory=set)  # of each wanted change, as in a `TableChange`
     has_ddl: bool = False
+    creates_tables: bool = False  # or views or sequences, also by renaming others
     removal: Removal | None = None  # if that is its DDL
 
     @property
@@ -256,8 +257,10 @@ class TransactionReader(ABC):
         transaction.tables |= dict.fromkeys(filter(self._wants, named))
         transaction.kinds |= {kinds for table, kinds in changes if table == ANY_TABLE or self._wants(table)}
         tables = ", ".join(map(str, named))
-        summary = _keywords(statement) + (f" on {tables}" if tables else "")
+        verb, kind, *_ = statement_kind(statement.text, statement.sql_mode)
+        summary = _keywords(verb, kind) + (f" on {tables}" if tables else "")
         transaction.statements[summary] = None
+        transaction.creates_tables |= verb == "RENAME" or (verb == "CREATE" and kind in ("TABLE", "VIEW", "SEQUENCE"))
         # A change's first kind is its likeliest. A statement that names no table, such as GRANT, counts as `ANY_TABLE`.
         if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
             self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
@@ -309,9 +312,8 @@ class TransactionReader(ABC):
         transaction.refusal = transaction.refusal or transaction.cannot_undo(obstacle, reason)
 
 
-def _keywords(statement: Statement) -> str:
+def _keywords(verb: str, kind: str) -> str:
     """Return a statement's verb, and the kind of its object. The rest may have a password."""
-    verb, kind, *_ = statement_kind(statement.text, statement.sql_mode)
     if kind in _NAMED_OBJECTS and verb != "RENAME":
         return f"{verb} {kind}"
     return verb or "a statement"

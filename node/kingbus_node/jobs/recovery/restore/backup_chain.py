@@ -112,7 +112,6 @@ def choose_chain(
     if not firsts:
         raise _nothing_to_verify(listed, wanted)
     if wanted is None:
-        # The user has named no backup.
         last = _newest_to_verify(loadable)
         alone = last  # what is verified by itself if there is no chain
     else:

@@ -84,7 +84,6 @@ class DataChooser:
 
     def choose(self) -> DataChoice:
         """Return the data for the request, or refuse the server."""
-        # Only ``binlogs undo`` sets `onward`.
         if self._request.onward is not None:
             return self._choose_for_undo(self._request.onward)
         if self._request.tables and not self._continues_clone():
@@ -94,8 +93,7 @@ class DataChooser:
     def _continues_clone(self) -> bool:
         """Return whether an earlier run has begun to restore a clone. ``--table`` does that if there is no dump."""
         journal = self._server.journal
-        # There is no unfinished restore, or it is that of a scratch server, or it has loaded single tables of a dump.
-        if journal is None or journal.spare or journal.tables:
+        if journal is None or journal.spare or not journal.is_whole_server:
             return False
         return self._server.find_clone(journal.backup) is not None
 
@@ -117,8 +115,7 @@ class DataChooser:
         """
         server = self._server
         journal = server.journal
-        # A spare is the scratch server of ``backup verify`` or ``binlogs undo``. Whether this run or an earlier one has
-        # used the server as one, its data is never reused.
+        # The data of a spare is never reused.
         if self._request.spare or (journal is not None and journal.spare):
             server.check_spare(self._end)
             return None
@@ -204,7 +201,9 @@ class DataChooser:
         # No restore is unfinished, so the data is either the user's own or the result of a finished ``--table``.
         if self._server.journal is None and not is_empty(session):
             if restored is None:
-                raise OperationError(f"{self._name} has data. For --table, use an empty server", Reason.NOT_EMPTY)
+                raise OperationError(
+                    f"{self._name} has data", Reason.NOT_EMPTY, advice="For --table, use an empty server"
+                )
             if not is_same_restore:
                 raise restored.refusal(session)
             return self._confirm_restored_tables(wanted, restored)
@@ -225,8 +224,8 @@ class DataChooser:
         # Somebody has dropped or renamed a restored table since.
         if not present.issuperset(tables.kept):
             raise restored.refusal(session)
-        # Only GTIDs can show that a client has written to the server since. A replay by position, `at`, has none.
-        if start.at is None:
+        # Only GTIDs can show that a client has written to the server since.
+        if not start.is_by_position:
             self._server.refuse_own_writes(self._end)
         return DataChoice(None, start, tables)
 
@@ -248,13 +247,11 @@ class DataChooser:
     def _resumed_tables(self, dump: SqlDump, tables: TableSelection) -> ReplayStart | None:
         """Return where the replay continues if an earlier run has loaded these tables from this dump; else None."""
         journal = self._server.journal
-        # There was no earlier run, or it was interrupted during its load.
         if journal is None or journal.phase is Phase.LOADING:
             return None
         if journal.backup != dump.name or journal.tables != tables.key:
             return None
-        if journal.position:
-            # The backup had a binlog position, so its replay does not go by GTID.
+        if journal.is_by_position:
             return self._resumed_by_position()
         return self._existing.resumed_by_gtid(self._skipped)
 
@@ -268,7 +265,9 @@ class DataChooser:
         wanted = self._request.backup
         # Without --table, ``--backup none`` has been handled or refused before.
         if wanted == NO_BACKUP:
-            raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
+            raise OperationError(
+                "--table loads its tables from a backup", Reason.BACKUP, advice="Leave out --backup none"
+            )
         earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
         # An earlier run with --table has finished its load. Its replay can continue only if the same dump is chosen.
         if self._request.tables and journal is not None and journal.phase is not Phase.LOADING:
@@ -298,7 +297,6 @@ class DataChooser:
             offers_files=request.onward is None,
         )
         needs_some_tables = bool(request.tables) or request.onward is not None
-        # Any other value of --backup names a dump file.
         is_from_archive = wanted is None or is_backup_id(wanted)
         if needs_some_tables and is_from_archive:
             try:

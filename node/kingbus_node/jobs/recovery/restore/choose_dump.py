@@ -84,7 +84,9 @@ def choose_dump(
         problem = f"backup {backup.id} is of {backup.server}, which differs from the source, so it may have wrong rows"
         if wanted is None:
             session.observer.note_once(f"Skipping the backups of {backup.server}, which differs from the source.")
-            raise OperationError(f"{problem}. A restore loads it with --backup {shell_words(backup.id)}", Reason.BACKUP)
+            raise OperationError(
+                problem, Reason.BACKUP, advice=f"A restore loads it with --backup {shell_words(backup.id)}"
+            )
         session.observer.note_once(f"Warning: {problem}.")
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
@@ -114,7 +116,6 @@ def choose_dump(
 
     if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
     if not offers_files:
-        # The command is ``binlogs undo``.
         if_none = "the archive has no backup from before the mistake that its binlogs continue"
     elif not restore.state.metadata.by_position:
         # Both alternatives need GTIDs, so they are advised only if the source had those at the target.
@@ -183,9 +184,9 @@ def _check_manifest(restore: Restore, backup: Backup) -> None:
         return  # the checks below hold only for a backup of this archive
     if backup.history < state.metadata.reset_file:
         raise OperationError(
-            f"backup {backup.id} is from before a reset of the log, and the target is after it. A time that both "
-            "histories have means the later one: for the earlier, give a GTID or a position",
+            f"backup {backup.id} is from before a reset of the log, and the target is after it",
             Reason.BACKUP,
+            advice="A time that both histories have means the later one: for the earlier, give a GTID or a position",
         )
     if restore.end is None:  # no backup is too new for the end of the archive
         return
@@ -213,8 +214,9 @@ def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool
     if file.partial and not accept_partial:
         raise OperationError(
             f"{file.path} is a partial dump: it {file.partial}. The server would have all of the source's GTIDs, but "
-            "only some of its data. Use a full dump, or to restore only that part, add --accept-differences",
+            "only some of its data",
             Reason.BACKUP,
+            advice="Use a full dump, or to restore only that part, add --accept-differences",
         )
     if file.partial:
         session.observer.note(f"Warning: {file.path} is a partial dump: it {file.partial}.")
@@ -234,6 +236,6 @@ def _start(
     for gtid in skipped:
         if has_passed(restore, start.position, gtid):
             raise OperationError(
-                f"{name} already has {gtid}, so it cannot be left out. Use an older backup", Reason.SKIP
+                f"{name} already has {gtid}, so it cannot be left out", Reason.SKIP, advice="Use an older backup"
             )
     return start

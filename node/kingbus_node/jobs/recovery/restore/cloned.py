@@ -51,8 +51,8 @@ class CloneNote:
         try:
             return cls(*json.loads(journal.restart_note(session)))
         except (ValueError, TypeError) as error:
-            text = f"cannot read the mark of an unfinished restore on {session.address}. Use a new server"
-            raise OperationError(text, Reason.UNFINISHED) from error
+            text = f"cannot read the mark of an unfinished restore on {session.address}"
+            raise OperationError(text, Reason.UNFINISHED, advice="Use a new server") from error
 
     def __str__(self) -> str:
         return json.dumps(astuple(self), separators=(",", ":"))

@@ -34,9 +34,9 @@ def classify_contents(
     """
     if journal is not None and journal.phase is Phase.LOADING:
         return ServerContents.PARTIAL_BACKUP
-    if journal is not None and journal.tables:
+    if journal is not None and not journal.is_whole_server:
         return ServerContents.SOME_TABLES
-    began_by_position = journal is not None and bool(journal.position)
+    began_by_position = journal is not None and journal.is_by_position
     if wanted != NO_BACKUP:
         if began_by_position:
             return ServerContents.BACKUP_BY_POSITION

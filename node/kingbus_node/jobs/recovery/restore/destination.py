@@ -113,9 +113,10 @@ class Destination:
         logged = MariadbState.parse(str(gtids.executed))  # the newest of each domain
         if position:
             raise OperationError(
-                f"the gtid_slave_pos of {self._name}, {position}, is behind its own binlog, {logged}. On a copy of a "
-                "source's files, run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; after loading a dump, RESET MASTER",
+                f"the gtid_slave_pos of {self._name}, {position}, is behind its own binlog, {logged}",
                 Reason.POSITION,
+                advice="On a copy of a source's files, run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; after "
+                "loading a dump, RESET MASTER",
             )
         return logged  # a copy of a source's files
 
@@ -147,15 +148,15 @@ class Destination:
         if session.dialect.has_server_uuid:
             if own in writer_uuids(self._restore.state):
                 raise OperationError(
-                    f"{self._name} is a source, or has its server_uuid {own}. Use a new server, or if this one is a "
-                    "copy, delete its auto.cnf and restart it",
+                    f"{self._name} is a source, or has its server_uuid {own}",
                     Reason.IN_USE,
+                    advice="Use a new server, or if this one is a copy, delete its auto.cnf and restart it",
                 )
         elif self.journal is None and own in end.writers() and _unapplied(read_gtids(session)).written_by(own):
             raise OperationError(
-                f"{self._name} is a source, or has written under its server_id {own}. Use a new server, or if this "
-                "one is a copy, give it another server_id",
+                f"{self._name} is a source, or has written under its server_id {own}",
                 Reason.IN_USE,
+                advice="Use a new server, or if this one is a copy, give it another server_id",
             )
 
     def refuse_own_writes(self, end: ExecutedSet) -> None:
@@ -178,20 +179,20 @@ class Destination:
             found = f"they are in {binlog}, without GTIDs"  # as after a restore that has put gtid_mode back to OFF
         if not found:
             return
-        advice = dialect.reset_binlogs
+        reset = dialect.reset_binlogs
         if not dialect.has_separate_position:  # the reset deletes the position too
-            advice += f"; SET GLOBAL {dialect.position_variable} = '{position.beyond(own)}'"
+            reset += f"; SET GLOBAL {dialect.position_variable} = '{position.beyond(own)}'"
         raise OperationError(
-            f"{self._name} has transactions that the source did not have at the target: {found}. Use an empty "
-            f"server, or if they only set the server up or loaded the backup, run: {advice}",
+            f"{self._name} has transactions that the source did not have at the target: {found}",
             Reason.POSITION,
+            advice=f"Use an empty server, or if they only set the server up or loaded the backup, run: {reset}",
         )
 
     def refuse_writes_since_load(self, end: ExecutedSet) -> None:
         """Refuse a server that a client has written to since an earlier run loaded it. Only GTIDs can show that."""
         assert self.journal is not None
-        # The journal has a position if the replay does not go by GTID. During a load, the GTIDs mean nothing yet.
-        if not self.journal.position and self.journal.phase is not Phase.LOADING:
+        # During a load, the GTIDs mean nothing yet.
+        if not self.journal.is_by_position and self.journal.phase is not Phase.LOADING:
             try:
                 self.refuse_own_writes(end)
             except OperationError:
@@ -204,9 +205,9 @@ class Destination:
         if journal is None:
             if not is_empty(self._session):
                 raise OperationError(
-                    f"{self._name} has data that Kingbus did not load, and this command would delete it. Use an empty "
-                    "server",
+                    f"{self._name} has data that Kingbus did not load, and this command would delete it",
                     Reason.NOT_EMPTY,
+                    advice="Use an empty server",
                 )
         elif not journal.spare:
             # The journal is that of a real restore, whose data somebody may need.
@@ -229,8 +230,8 @@ class Destination:
         """Refuse ``--table`` on a server with another kind of unfinished restore, or with writes since its load."""
         if self.journal is None:
             return
-        # The earlier run has restored the whole server, whose accounts may therefore be half replaced.
-        if not self.journal.tables:
+        # The server's accounts may be half replaced.
+        if self.journal.is_whole_server:
             command = mention("backup verify") if self.journal.spare else "an unfinished restore of the whole server"
             raise OperationError(
                 Message(f"{self._name} has what ", command, " has left"),
@@ -244,7 +245,7 @@ class Destination:
         assert self.journal is not None
         if self._request.backup == NO_BACKUP:
             raise OperationError(
-                f"{self._name} has only a part of backup {self.journal.backup}. Load a backup", Reason.BACKUP
+                f"{self._name} has only a part of backup {self.journal.backup}", Reason.BACKUP, advice="Load a backup"
             )
 
 

@@ -44,9 +44,9 @@ class ExistingData:
         # persisted settings, a run that is killed during the clone's restart leaves no journal.
         if wanted != NO_BACKUP and not has_reached(start.position, end) and not self._server.is_clone_of(wanted):
             raise OperationError(
-                f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
-                "own GTIDs, leave out --backup",
+                f"{self._name} has data, so no backup is loaded into it",
                 Reason.NOT_EMPTY,
+                advice="Use an empty server, or to replay from its own GTIDs, leave out --backup",
             )
         if self._server.journal is None:  # otherwise an earlier run has checked this
             self._refuse_stranger(start.position, end)
@@ -64,8 +64,9 @@ class ExistingData:
         if users := read_application_users(session):
             raise OperationError(
                 f"{self._name} is in use by {', '.join(users)}, and nothing proves that its data is from this "
-                "archive's source. Check --into, or if it is the right server, disconnect those clients",
+                "archive's source",
                 Reason.IN_USE,
+                advice="Check --into, or if it is the right server, disconnect those clients",
             )
 
     def resumed_by_gtid(self, skipped: list[str]) -> ReplayStart | None:
@@ -137,9 +138,9 @@ class ExistingData:
         started = f"UTC_TIMESTAMP() - INTERVAL {uptime + 1} SECOND"
         if ran := list_events(self._session, f"CONVERT_TZ(LAST_EXECUTED, TIME_ZONE, '+00:00') >= {started}"):
             raise OperationError(
-                f"{self._name} has run the scheduled event {ran[0].name}, whose writes the replay would repeat. Load "
-                "the backup again, with event_scheduler=OFF",
+                f"{self._name} has run the scheduled event {ran[0].name}, whose writes the replay would repeat",
                 Reason.POSITION,
+                advice="Load the backup again, with event_scheduler=OFF",
             )
 
     def _refuse_after_restart(self, journal: RestoreJournal, start: ReplayStart) -> None:
@@ -153,7 +154,9 @@ class ExistingData:
             problem = "may have lost temporary tables"
         if problem:
             raise OperationError(
-                f"{self._name} restarted during the replay, and {problem}. Start again from the backup", Reason.POSITION
+                f"{self._name} restarted during the replay, and {problem}",
+                Reason.POSITION,
+                advice="Start again from the backup",
             )
 
     def _creates_temporary_tables(self, journal: RestoreJournal, start: ReplayStart) -> bool:

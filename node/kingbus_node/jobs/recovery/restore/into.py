@@ -168,9 +168,7 @@ class RestoreInto:
         name = str(session.address)
         end = later.state.executed
         assert end is not None
-        at = None  # the server's binlog position, if the replay goes by position
-        if plan.start.at is not None:
-            at = file_position(self._restore.state)
+        at = file_position(self._restore.state) if plan.start.is_by_position else None
         self._restore.stop_serving()  # the next listener may need its port
         self._restore = later
         start = find_replay_start(later, read_position(session), name, at=at)
@@ -210,8 +208,7 @@ class RestoreInto:
         """Check that the backup is readable before it replaces the data of an unfinished restore."""
         session = self._session
         earlier = plan.preparation.journal
-        # A server without a journal is empty. A spare is the scratch server of ``backup verify`` or ``binlogs undo``,
-        # whose data nobody needs.
+        # A server without a journal is empty. Nobody needs the data of a spare.
         if earlier is None or earlier.spare:
             return
         with outlasting_outages(self._restore.catalog.bucket, session.tick):
@@ -223,7 +220,7 @@ class RestoreInto:
         """Start serving the binlogs, unless the server needs no replication channel."""
         needs_channel = (
             not plan.replay.is_empty
-            or plan.start.at is not None  # without GTIDs, the channel has the position
+            or plan.start.is_by_position  # without GTIDs, the channel has the position
             or plan.request.onward is not None  # `advance` needs the channel, without its filters
         )
         if not needs_channel:
@@ -285,9 +282,8 @@ class RestoreInto:
             raise
         rest = RestorePlanner(self._restore, session, plan.request, note).after_clone(plan)
         rest = self._settle_clone(rest, own)
-        # A spare is the scratch server of ``backup verify`` or ``binlogs undo``. It keeps its own login.
         if record.spare:
-            session.login = own_login  # its account is back
+            session.login = own_login  # a spare has got its own account back
         self._check_clone(plan.dump, rest.preparation.journal)
         return rest
 
@@ -458,7 +454,6 @@ class RestoreInto:
         if plan.tables is None or plan.request.spare:
             return []
         RestoredTables(plan.tables.patterns, str(plan.replay.target), plan.replay.skipped).save(self._session)
-        # `added` are the tables that the user has not chosen, but that the replay has needed.
         if plan.tables.added and prepared_xa(self._session):
             return [
                 "The tables that only the replay has needed are kept, because an XA transaction may have locked them."
@@ -483,7 +478,7 @@ class RestoreInto:
             update_journal = left.statement()
         # The grant tables are reloaded only if a whole server was loaded and replayed. A restore of some tables keeps
         # the server's accounts, and after half a load, a flush could lock everybody out.
-        flush = [FLUSH_PRIVILEGES] if was_replaying and not record.tables else []
+        flush = [FLUSH_PRIVILEGES] if was_replaying and record.is_whole_server else []
         change_back(session, record.settings, update_journal, *flush)
 
 

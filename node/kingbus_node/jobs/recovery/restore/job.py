@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.api.connection import AdminError
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -120,7 +120,10 @@ def restore_server(
             return RestoreResult(plan, notes, into.kept_mistakes(plan))
         except Disconnected as error:
             raise OperationError(
-                f"lost the connection to {request.server}", cause=error, advice=request.how_to_continue
+                f"lost the connection to {request.server}",
+                Reason.STATEMENT,
+                cause=error,
+                advice=request.how_to_continue,
             ) from error
 
 

@@ -335,7 +335,6 @@ def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
         try:
             value = next(iter(dict(decode_row(mapped, Row(None, [cell]))["values"]).values()))  # type: ignore[arg-type]
         except BinlogError:
-            # The value cannot be decoded, so show its bytes.
             value = (cell.data or b"").hex()
         if isinstance(value, int) and value < 0 and column is not None and column.unsigned:
             value += 1 << 8 * cell.size  # the binlog may not say that it is unsigned

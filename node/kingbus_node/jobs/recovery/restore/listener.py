@@ -91,9 +91,9 @@ class Listener:
         if waited > (_RETRY_TIME if code else _CONNECT_TIMEOUT):
             cause = f"{error} (error {code})" if code else "no answer"
             raise OperationError(
-                f"{self._session.address} cannot connect to this command at {self._address}: {cause}. Name an address "
-                "and port of this machine that it can reach with --listen, and open that port in firewalls and "
-                "NetworkPolicies. SELinux lets the server connect only to ports of the type mysqld_port_t, unless "
-                "mysql_connect_any is on",
+                f"{self._session.address} cannot connect to this command at {self._address}: {cause}",
                 Reason.REPLICATION,
+                advice="Name an address and port of this machine that it can reach with --listen, and open that port "
+                "in firewalls and NetworkPolicies. SELinux lets the server connect only to ports of the type "
+                "mysqld_port_t, unless mysql_connect_any is on",
             )

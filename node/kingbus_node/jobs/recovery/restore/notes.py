@@ -25,7 +25,6 @@ from kingbus_node.util.problems import Text
 def replay_warnings(restore: Restore, session: DbaSession, plan: RestorePlan, record: RestoreJournal) -> Iterator[Text]:
     """Yield a warning for each way in which the load and the replay may have given other rows than the source had."""
     if record.backup and not is_backup_id(record.backup):
-        # The backup is the user's own dump file.
         yield from float_warnings(session)
     # The journal has the position of the backup, whereas the plan of a resumed run starts later.
     skipped = plan.replay.skipped
@@ -34,7 +33,6 @@ def replay_warnings(restore: Restore, session: DbaSession, plan: RestorePlan, re
 
     def is_replayed(change: SchemaChange) -> bool:
         if backup_position is not None:
-            # The replay has gone by binlog position, and not by GTID.
             return not backup_position.reaches(change.end)
         # A replay by GTID starts after all transactions that have none.
         return bool(change.gtid) and not has_gtid(backup_gtids, change.gtid) and change.gtid not in skipped

@@ -141,7 +141,6 @@ class RestorePlanner:
         server = self._server
         is_new_clone = server.clone_note is not None
         allowed = Use(0)
-        # A server has a clone note if a clone has restarted it, and the restore has not gone on since.
         if is_new_clone:  # it has its donor's channels, but has not started them
             channels = ReplicaChannel(self._session).others()
             if not any(channel.receiving or channel.applying for channel in channels):
@@ -185,13 +184,14 @@ class RestorePlanner:
         """Return the server's present state, and the settings that it needs for a replay from `start`."""
         variables = self._server.variables
         parallel = self._is_safe_in_parallel(start.position)
-        by_position = start.at is not None
         return Preparation(
             unfinished=self._server.unfinished,
             foreign=foreign,
             variables=variables,
             exact_settings=exact_settings(variables, self._source_variables()),
-            working_settings=working_settings(self._session, variables, parallel=parallel, by_position=by_position),
+            working_settings=working_settings(
+                self._session, variables, parallel=parallel, by_position=start.is_by_position
+            ),
         )
 
     def _is_safe_in_parallel(self, start: ExecutedSet) -> bool:
@@ -222,7 +222,6 @@ class RestorePlanner:
         session = self._session
         log = self._whole_log
         source = self._source_variables()
-        # The source's settings are unknown if the archive has not recorded them.
         if source is None or has_system_zone_of(session, source, log.state.timestamp):
             return None
         offset = constant_offset(source)

@@ -31,3 +31,12 @@ class RestoreJournal(FillJournal):
     replayed_events: list[tuple[str, str]] = field(default_factory=list)
     spare: bool = field(default=False, metadata={"sparse": True})
     tables: str = field(default="", metadata={"sparse": True})
+
+    @property
+    def is_by_position(self) -> bool:
+        """Whether the replay goes by binlog file and position, and not by GTID."""
+        return bool(self.position)
+
+    @property
+    def is_whole_server(self) -> bool:
+        return not self.tables

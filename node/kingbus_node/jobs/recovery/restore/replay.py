@@ -55,11 +55,10 @@ class Replay(Follower):
             # An interrupted run may have skipped it already.
             if not has_passed(self._restore, position, gtid):
                 self._skip(gtid)
-        if self._plan.start.at is None:
-            # The replay goes by GTID, and not by binlog file and position.
-            self._replicate(self._plan.replay.end)
-        else:
+        if self._plan.start.is_by_position:
             self._replicate(position_goal(self._restore.state))
+        else:
+            self._replicate(self._plan.replay.end)
 
     def _skip(self, gtid: str) -> None:
         """Make the server count a transaction as executed, without applying it.

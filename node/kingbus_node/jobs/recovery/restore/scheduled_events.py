@@ -87,7 +87,7 @@ def _states_at_target(
     first = find_replay_start(restore, position, "the backup", journal.skipped, at).file
 
     def is_in_backup(change: SchemaChange) -> bool:
-        if at is not None:  # the replay goes by binlog position
+        if at is not None:
             return at.reaches(change.end)
         return not change.gtid or has_gtid(position, change.gtid)  # a replay by GTID starts after all that have none
 

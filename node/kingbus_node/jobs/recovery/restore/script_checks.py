@@ -91,7 +91,6 @@ def _setting_checks(flavor: Flavor, state: LogState) -> Iterator[Check]:
             "'This server ignores the times of replayed statements: restart it without secure_timestamp'",
         )
     if (source := stored_variables(state.metadata)) is None:
-        # The archive has not recorded the source's settings, so there is nothing to compare with.
         return
     values = source.global_values
     # The value is missing if it was not recorded. Only 0 makes names case-sensitive, so 1 and 2 count as equal.
@@ -136,7 +135,6 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
             "'This server may lack transactions that have no GTID: use a newer backup, or kingbus restore --into'",
         )
     too_old = "This server needs binlogs that were purged: use a newer backup"
-    # An object in cold storage is the reason why older binlogs are not served.
     if restore.cold is not None:
         too_old = (
             f"This server needs binlogs in cold storage: thaw {restore.cold.name} and older objects, or use a newer "

@@ -207,7 +207,6 @@ class Restore:
 
     def readers(self) -> list[ReplicaReport]:
         """Return the servers that replicate from this log, or have done so."""
-        # There is no supervisor before `serve` is called.
         table = None if self._supervisor is None else self._supervisor.connections
         return [] if table is None else [*table.replicas(), *table.disconnected_replicas()]
 
@@ -220,7 +219,6 @@ class Restore:
             """Return the GTID state before a file, if it no longer lists the domain that ended with `last`."""
             try:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
-                # The file has no GTID_LIST event, or that still has the domain.
                 if listed is None or listed.newest(last.domain):
                     return None
                 before = MariadbState.expect(reader.state_after(file.start_index - 1).executed)
@@ -407,7 +405,6 @@ class Restore:
         listed = CatalogueReader(log.directory)
         first = log.state.metadata.reset_file or 1
         if listed.first_id <= max(first, log.state.oldest_file):
-            # All files that may be served are listed already.
             return False
         before = state_before_files(self.catalog, first, index, listed.get(listed.first_id).start_index)
         # No older file has a readable start, or the state before it has no GTID set to mark as purged.

@@ -54,6 +54,10 @@ class ReplayStart:
     file: FileInfo
     at: FilePosition | None = None
 
+    @property
+    def is_by_position(self) -> bool:
+        return self.at is not None
+
 
 @dataclass(frozen=True, slots=True)
 class LocatedTransaction:
@@ -83,7 +87,6 @@ def find_replay_start(
     with restore.open_reader() as reader:
         try:
             if isinstance(gtids, GtidSet):
-                # The copy is a MySQL server.
                 return _mysql_start(restore, reader, gtids, name, skipped)
             return _mariadb_start(restore, reader, gtids, name)
         except (MySQLError, RetryLaterError) as error:
@@ -148,7 +151,7 @@ def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
 def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], None]) -> Iterator[bytes]:
     """Return the events of a replay, in chunks, perhaps with some that `replays` rules out. Raises StoreError."""
     with restore.open_reader() as reader:
-        if start.at is not None:  # the replay goes by binlog position
+        if start.at is not None:
             index, offset = reader.locate(start.file.id, start.at.offset)
         else:
             # The file may be large, and the copy may have most of it. So find the first entry that the copy lacks.
@@ -185,7 +188,7 @@ def replays(restore: Restore, start: ReplayStart, skipped: Collection[str]) -> C
 
     def is_applied(gtid: str) -> bool:
         if not gtid:  # a replay by GTID starts after all that have none
-            return start.at is not None
+            return start.is_by_position
         if gtid in skipped:
             return False
         if isinstance(start.position, GtidSet):

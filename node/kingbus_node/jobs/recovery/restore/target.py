@@ -29,7 +29,7 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.positions import boundary_row, entry_in, event_starts, starts_before
-from kingbus_node.archive.verify import abandoned_in, arrival_time, format_time, replay, walk
+from kingbus_node.archive.verify import ArchiveGap, abandoned_in, arrival_time, format_time, replay, walk
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.commit_time import SECOND, application_commit_time
 from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, Flavor
@@ -85,8 +85,15 @@ class StopPosition(NamedTuple):
     rest: Entry | None
 
 
+class _Break(NamedTuple):
+    """A reset of the log or a forced source switch. The new source's older commits follow it."""
+
+    entry_index: int
+    time: int  # Unix microseconds
+
+
 class _Transaction(NamedTuple):
-    """A transaction in the archive. Without a `start`, it marks a reset of the log or a forced source switch."""
+    """A transaction in the archive."""
 
     entry: Entry  # the entry in which it starts
     row: int  # the number of its first event in that entry
@@ -96,12 +103,12 @@ class _Transaction(NamedTuple):
     gtid: str  # '' if it has none
     time: int  # its commit time, in Unix microseconds; the latest possible one if the binlog has none
     uncertainty: str  # why that time is uncertain
-    logged: int = 0  # the later of `time` and the source's own commit time
-    relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
-    source: StoredSource | None = None  # from which it came
-    start: FilePosition | None = None
-    end: FilePosition | None = None
-    arrived: int = 0  # by when the cluster had it, in Unix microseconds; 0 if that is unknown
+    logged: int  # the later of `time` and the source's own commit time
+    relayed_since: int | None  # if the source got it from another server: its earliest possible commit time
+    source: StoredSource  # from which it came
+    start: FilePosition
+    end: FilePosition
+    arrived: int  # by when the cluster had it, in Unix microseconds; 0 if that is unknown
 
     @property
     def order(self) -> tuple[int, int]:
@@ -141,16 +148,16 @@ class _Transaction(NamedTuple):
 class _AroundTime(NamedTuple):
     """The transactions that a scan of the log has found around a target time.
 
-    :ivar last: the last transaction that was committed by then
-    :ivar following: the first that was committed later; None if the searched entries end before one
-    :ivar reset: a reset of the log or a forced switch between the two. The new source's older commits follow it
-    :ivar gap: describes the first gap in the archive between the two; '' if there is none
+    :ivar previous: the last commit or break up to that time
+    :ivar following: the first transaction that was committed later; None if the searched entries end before one
+    :ivar first_break: the first break between the two
+    :ivar gap: the first gap between the two
     """
 
-    last: _Transaction | None
+    previous: _Transaction | _Break | None
     following: _Transaction | None
-    reset: _Transaction | None
-    gap: str
+    first_break: _Break | None
+    gap: ArchiveGap | None
 
 
 class TargetResolver:
@@ -175,7 +182,6 @@ class TargetResolver:
         search is repeated without the objects after that of entry `until`.
         """
         if target.timestamp is None and not target.gtid and target.position is None:
-            # The user has given no target.
             return None
         try:
             return self._search(target, 1, self._archive_end)
@@ -264,25 +270,25 @@ class TargetResolver:
             begin = self._catalog.first_from(self._first) or 1
         else:
             begin = max(self._first, _first_start(near))
-        last, following, reset, gap = self._scan_to_time(begin, timestamp)
+        previous, following, first_break, gap = self._scan_to_time(begin, timestamp)
+        last = previous if isinstance(previous, _Transaction) else None
         # The search has ended before a cold object, and the next commit may be in that or after it.
         if following is None and self._last < self._archive_end:
             raise _LaterError
-        if gap:
+        if gap is not None:
             raise _gap_at_time(gap, last)
-        # The archive has no later commit, so all of it is restored. Or a reset of the log or a forced source switch
-        # comes first, and the restore stops before that.
-        if following is None or reset is not None:
+        # The archive has no later commit, so all of it is restored. Or it stops before a break that comes first.
+        if following is None or first_break is not None:
             self._refuse_clock_step(last, timestamp)
             self.ends_relayed = last is not None and last.relayed_since is not None
-            return None if reset is None else StopPosition(reset.entry.index, None)
+            return None if first_break is None else StopPosition(first_break.entry_index, None)
         if following.uncertainty:
             raise RestoreError(
                 f"cannot tell whether {following.name} was committed by that time",
                 cause=following.uncertainty,
                 advice=Message("If the time and time zone are right, find the transaction ", following.search_advice),
             )
-        if near is None and last is None:  # the searched entries have no commit up to that time
+        if near is None and previous is None:  # the searched entries have no commit up to that time
             if self._first > 1:
                 raise _EarlierError
             self._refuse_late_commits(following, timestamp)
@@ -295,23 +301,21 @@ class TargetResolver:
 
     def _scan_to_time(self, begin: int, timestamp: int) -> _AroundTime:
         """Read the transactions from entry `begin` up to the first that was committed after `timestamp`."""
-        last: _Transaction | None = None
-        reset: _Transaction | None = None
-        gap = ""
-        for txn in self._transactions(begin):
-            if isinstance(txn, str):
-                # A text describes a gap in the archive.
-                gap = gap or txn
-            elif txn.time <= timestamp:  # so any gap or reset that came before it does not matter
-                last = txn
-                reset = None
-                gap = ""
-            elif txn.start is None:
-                # This marks a reset of the log or a forced source switch.
-                reset = reset or txn
+        previous: _Transaction | _Break | None = None
+        first_break: _Break | None = None
+        gap: ArchiveGap | None = None
+        for found in self._scan(begin):
+            if isinstance(found, ArchiveGap):
+                gap = gap or found
+            elif found.time <= timestamp:  # so any gap or break that came before it does not matter
+                previous = found
+                first_break = None
+                gap = None
+            elif isinstance(found, _Break):
+                first_break = first_break or found
             else:
-                return _AroundTime(last, txn, reset, gap)
-        return _AroundTime(last, None, reset, gap)
+                return _AroundTime(previous, found, first_break, gap)
+        return _AroundTime(previous, None, first_break, gap)
 
     def _refuse_clock_step(self, last: _Transaction | None, timestamp: int) -> None:
         """Raise RestoreError if `last` seems to precede `timestamp` only because the source's clock was set back.
@@ -329,7 +333,7 @@ class TargetResolver:
             around = chain.from_iterable(map(self._transactions_of, objects))
             newest: _Transaction | None = None  # the one with the latest commit time so far, of the same source
             for txn in chain(takewhile(lambda txn: txn.order < last.order, around), [last]):
-                if txn.relayed_since is not None or txn.source is None:  # its time may be by another clock
+                if txn.relayed_since is not None:  # its time may be by another clock
                     continue
                 if newest is None or newest.source != txn.source or txn.time > newest.time:
                     newest = txn
@@ -372,7 +376,7 @@ class TargetResolver:
         """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
         obj = self._object_at(stop.last)
         # Without the source's server_id, relayed transactions cannot be told from its own.
-        if obj is None or stop.source is None or not stop.source.server_id:
+        if obj is None or not stop.source.server_id:
             return
         start = LogState.from_json(obj.snapshot)
         end = self._end_of_history(obj)
@@ -408,9 +412,9 @@ class TargetResolver:
         return state.executed
 
     def _transactions_of(self, obj: ObjectMetadata) -> Iterator[_Transaction]:
-        """Yield the transactions that end in an object, without the texts for gaps and the markers for resets."""
-        for txn in self._transactions(max(self._first, _first_start(obj)), obj.last):
-            if not isinstance(txn, str) and txn.start and txn.last >= obj.first:
+        """Yield the transactions that end in an object."""
+        for txn in self._scan(max(self._first, _first_start(obj)), obj.last):
+            if isinstance(txn, _Transaction) and txn.last >= obj.first:
                 yield txn
 
     def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
@@ -424,7 +428,7 @@ class TargetResolver:
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
-            starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.start)
+            starts = (txn for txn in self._scan(obj.first) if isinstance(txn, _Transaction))
             return next((txn.logged <= timestamp and txn.last < changes for txn in starts), False)
 
         found = self._last_arrived_by(latest)
@@ -484,21 +488,26 @@ class TargetResolver:
             raise RestoreError(f"{wanted} was used more than once, at {times}", advice="use --until instead")
         return found[0]
 
-    def _scan_for_gtid(self, wanted: str, objects: Iterable[ObjectMetadata]) -> tuple[list[_Transaction], str]:
-        """Return the transactions with a GTID that end in these objects, and the last gap that the scan met, or ''."""
-        found = []
-        gap = ""
+    def _scan_for_gtid(
+        self, wanted: str, objects: Iterable[ObjectMetadata]
+    ) -> tuple[list[_Transaction], ArchiveGap | None]:
+        """Return the transactions with a GTID that end in these objects, and the last gap that the scan has met."""
+        matches = []
+        gap = None
         for obj in objects:
-            for txn in self._transactions(max(self._first, _first_start(obj))):
-                if isinstance(txn, str):
-                    gap = txn
-                elif txn.last > obj.last:
+            for found in self._scan(max(self._first, _first_start(obj))):
+                if isinstance(found, ArchiveGap):
+                    gap = found
+                elif isinstance(found, _Break):
+                    if found.entry_index > obj.last:
+                        break
+                elif found.last > obj.last:
                     break
-                elif txn.gtid == wanted:
-                    found.append(txn)
-        return found, gap
+                elif found.gtid == wanted:
+                    matches.append(found)
+        return matches, gap
 
-    def _missing_gtid(self, wanted: str, scanned: Iterable[ObjectMetadata], gap: str) -> Exception:
+    def _missing_gtid(self, wanted: str, scanned: Iterable[ObjectMetadata], gap: ArchiveGap | None) -> Exception:
         """Return the error for a GTID that the `scanned` objects lack. It may be outside the searched entries."""
         # It may belong to an earlier history, or begin before the first searched entry.
         if self._first > 1 and (self._history or min(map(_first_start, scanned)) < self._first):
@@ -507,8 +516,8 @@ class TargetResolver:
             return _LaterError()
         summary = f"there is no transaction {wanted} in the archive"
         verify = suggest("archive verify")
-        if gap:
-            return RestoreError(summary, cause=gap, advice=Message(verify, " lists the gaps"))
+        if gap is not None:
+            return RestoreError(summary, cause=gap.reason, advice=Message(verify, " lists the gaps"))
         return RestoreError(
             summary, advice=Message("if it is recent, retry after archive.interval. ", verify, " lists the GTIDs")
         )
@@ -592,13 +601,13 @@ class TargetResolver:
             index = self._catalog.first_from(index + 1)
         return None
 
-    def _transactions(self, index: int, end: int = _NEVER) -> Iterator[_Transaction | str]:
-        """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps. Stop
-        after the object that holds entry `end`.
+    def _scan(self, index: int, end: int = _NEVER) -> Iterator[_Transaction | _Break | ArchiveGap]:
+        """Yield the complete transactions that start at or after entry `index`, and the breaks and gaps between them.
+        Stop after the object that holds entry `end`.
         """
         opened: Entry | None = None  # the entry in which the current transaction starts
         for found in walk(self._catalog, index):
-            if isinstance(found, str):
+            if isinstance(found, ArchiveGap):
                 opened = None
                 yield found
                 continue
@@ -626,17 +635,15 @@ class TargetResolver:
             if obj.last >= min(end, self._last):
                 return
 
-    def _source_switch_in(self, obj: ObjectMetadata, entry: Entry) -> Iterator[_Transaction | str]:
-        """Yield a gap if a metadata entry skips transactions, or a marker if it resets the log or forces a switch."""
+    def _source_switch_in(self, obj: ObjectMetadata, entry: Entry) -> Iterator[_Break | ArchiveGap]:
+        """Yield a gap if a metadata entry skips transactions, or a break if it resets the log or forces a switch."""
         changes = Metadata(entry.meta.json)
         # With a reset, the skipped transactions are no gap: the new history only begins after them.
         if changes.accepted_purged and not changes.reset_file:
-            yield "a source switch skipped transactions that the new source had purged"
+            yield ArchiveGap("a source switch skipped transactions that the new source had purged")
         elif changes.reset_file or abandoned_in(changes):
-            time, uncertainty = self._commit_time(obj, entry, 0)
-            yield _Transaction(
-                entry, row=0, following=0, last=entry.index, checksum=False, gtid="", time=time, uncertainty=uncertainty
-            )
+            time, _ = self._commit_time(obj, entry, 0)
+            yield _Break(entry.index, time)
 
     def _transactions_in(
         self, entry: Entry, obj: ObjectMetadata, last: Entry, source: StoredSource, file: str
@@ -762,14 +769,13 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
     return Metadata.unlogged.to(str((unlogged | latest) - executed))
 
 
-def _gap_at_time(gap: str, last: _Transaction | None) -> RestoreError:
+def _gap_at_time(gap: ArchiveGap, last: _Transaction | None) -> RestoreError:
     """Return the error for a target time in a gap of the archive. `last` is the last transaction before the gap."""
     hint = ""
-    # Without a `start`, it only marks a reset of the log or a forced switch, and cannot be named as a target.
-    if last is not None and last.start is not None:
+    if last is not None:
         hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
     advice = Message(hint, suggest("archive verify"), " lists the gaps")
-    return RestoreError("the archive has a gap around that time", cause=gap, advice=advice)
+    return RestoreError("the archive has a gap around that time", cause=gap.reason, advice=advice)
 
 
 def _steps_back_over(timestamp: int, earlier: _Transaction, later: _Transaction) -> bool:

@@ -36,8 +36,11 @@ class AffectedTables:
 
     @property
     def is_empty(self) -> bool:
-        # None stands for all tables.
-        return self.names is not None and not self.names
+        return not self.is_everything and not self.names
+
+    @property
+    def is_everything(self) -> bool:
+        return self.names is None
 
     def __or__(self, other: AffectedTables) -> AffectedTables:
         tables = None if self.names is None or other.names is None else self.names | other.names

@@ -170,8 +170,10 @@ class RewindChild:
                     raise
                 return _refused(server, error)
             # The server has rejoined, but has the mark that it is not compared. In a standby, only a user can do that.
-            if comparison.problem and not server.cluster.is_standby:
-                raise OperationError(f"it has not been compared with the source: {comparison.problem}")
+            if comparison.why_not_compared and not server.cluster.is_standby:
+                raise OperationError(
+                    "it has not been compared with the source", Reason.NOT_COMPARED, cause=comparison.why_not_compared
+                )
         return None
 
     def _cluster(self) -> ClusterView:
@@ -221,7 +223,7 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
     session = server.session
     if server.status.is_drained:  # an administrator has drained the server, and is about to stop it
         return RejoinDecision(RejoinState.WAITING, "it is drained", "Restart it")
-    command = unfinished_command(session)  # None unless an interrupted command has left its journal on the server
+    command = unfinished_command(session)
     if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).is_rebuilt:
         command = Command.REBUILD  # after its copy, a rebuild keeps the same record as a rewind
     # The leader can continue a rewind. Any other command is for the user who began it to finish.

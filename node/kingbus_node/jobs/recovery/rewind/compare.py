@@ -53,7 +53,6 @@ class ChangedRows:
         table = self.table
         lookup = RowLookup(table.name, table.key, table.index)
         with _reading_keys_exactly(session):
-            # The undo sets `lock` inside its transaction. The plan's early check leaves it off.
             return set(map(_digest, lookup.rows(session, self._keys, table.fields, FOR_UPDATE if lock else "")))
 
 

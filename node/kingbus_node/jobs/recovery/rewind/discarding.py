@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.constants import FIRST_POSITION
@@ -47,7 +47,6 @@ from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words
 
 _Contents: TypeAlias = Mapping[str, Collection[TableName]]  # the tables and views of each database
-_CREATING: Final = ("CREATE TABLE", "CREATE VIEW", "CREATE SEQUENCE", "RENAME")
 
 
 def _imported_gtids(server: Queries, cluster: ClusterView) -> GtidSet:
@@ -86,7 +85,6 @@ class DiscardedData:
     def _read_source(self) -> tuple[_Contents, Text]:
         """Return the contents of the source, or else of the donor. If neither can be read, return none, and why."""
         problems = []
-        # The donor is the server that the user has named with --from, if any.
         for address in dict.fromkeys(filter(None, (self._cluster.source, self._options.donor))):
             try:
                 with closing(self._logins.endpoint(address).log_in(Job.INSPECT)) as other:
@@ -121,7 +119,7 @@ class DiscardedData:
         """Refuse a server of this cluster that may hold unlogged data, unless the user has given that data up. `saved`
         are the errant transactions that the command saves.
         """
-        if self._options.discard_unlogged:  # the user has given --discard-unlogged
+        if self._options.discard_unlogged:
             return
         imported = _imported_gtids(self._session, self._cluster)
         # Neither of the two signs that the top of this file describes can apply.
@@ -136,7 +134,12 @@ class DiscardedData:
             sign = "it was a source, and its tables cannot be checked until the present source can be read"
         else:
             sign = f"it was a source, and no binlog explains why only it has {list_some(list(map(str, unexplained)))}"
-        raise OperationError(self._refusal(sign, {table.database for table in unexplained}), Reason.NOT_EMPTY)
+        raise OperationError(
+            f"{self._session.address} may hold data that is in no binlog",
+            Reason.NOT_EMPTY,
+            cause=sign,
+            advice=self._advise_saving({table.database for table in unexplained}),
+        )
 
     def _was_source(self) -> bool:
         """Return whether the server, or another at its address, was once the source.
@@ -161,21 +164,18 @@ class DiscardedData:
             return [table for table in tables if keys.isdisjoint((key(table), key(table._replace(table=None))))]
 
         # A name without a table stands for a whole database. That must not explain all the tables in it.
-        creating = (one for one in saved if any(statement.startswith(_CREATING) for statement in one.statements))
+        creating = (one for one in saved if one.creates_tables)
         left = without(self._tables, (table for one in creating for table in one.tables if table.table))
         # If the source cannot be read, every table seems to be missing there, and the log cannot explain that.
         if not left or self._source_error:
             return left
         return without(left, _changed_since(self._gtids, self._cluster, self._session))
 
-    def _refusal(self, sign: str, suspects: Collection[str | None]) -> str:
-        """Return the text of the refusal, with the commands that save the data.
-
-        `sign` says why the data may be unlogged, and `suspects` are the databases that have unexplained tables.
-        """
+    def _advise_saving(self, suspects: Collection[str | None]) -> str:
+        """Return the commands that save the data. `suspects` are the databases that have unexplained tables."""
         address = self._session.address
         name = re.sub(r"[^\w.]+", "-", str(address), flags=re.ASCII)
-        lines = [f"{address} may hold data that is in no binlog: {sign}. Nothing was deleted."]
+        lines = ["Nothing was deleted."]
         if self._own:
             lines += ["To save all its databases, run:", f"  {self._dump(list(self._own))} > saved-{name}.sql"]
         # Only a database that the source is known to lack can be loaded there without replacing any of its tables.

@@ -49,7 +49,6 @@ class Joiner:
 
     def require_account(self) -> None:
         """Refuse unless the user or the leader has an account for a new replication channel."""
-        # The obstacle is the reason why the leader cannot point the server at the cluster.
         if self._account is None and self._server.check.obstacle:
             raise OperationError(self._server.check.obstacle, Reason.REPLICATION)
 
@@ -69,8 +68,6 @@ class Joiner:
             raise CannotUndoError(
                 f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
             )
-        # A filtered replica has got only some tables from the cluster. `is_recorded` means that the cluster's metadata
-        # lists the server as one.
         if (filtered := self._cluster.find_filtered(self._session)) and filtered.is_recorded:
             raise CannotUndoError(
                 f"{self._address} is a filtered replica of the user {filtered.user}, so it lacks rows",

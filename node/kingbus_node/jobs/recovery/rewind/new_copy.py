@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.dba.credentials import allowing_hashes, copy_passwords
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
@@ -46,7 +46,9 @@ class NewCopy:
         if has_own_data:
             discarded.refuse_if_unlogged(saved)
         if not self._context.confirm(f"Delete all databases and accounts on {address}?"):
-            raise OperationError(f"{address} was not rebuilt. To rebuild it without a question, add --yes")
+            raise OperationError(
+                f"{address} was not rebuilt", Reason.NOT_CONFIRMED, advice="To rebuild it without a question, add --yes"
+            )
         self._session.tick()
 
     def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
@@ -60,7 +62,7 @@ class NewCopy:
         if self._cluster.is_standby:  # the server has kept the DBA's and the nodes' accounts
             return position
         file = self._options.source_defaults_file
-        if file is not None:  # the user has given --source-defaults-file, which has a login for the copied accounts
+        if file is not None:
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()
         # A clone of a running server has the present passwords, and must stay unchanged until it has been compared with

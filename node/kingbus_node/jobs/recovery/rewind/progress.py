@@ -135,7 +135,6 @@ class RejoinProgress:
 
     def own_identity(self, current: ServerIdentity) -> ServerIdentity:
         """Return the server's identity with the server_id that it had before it was given another."""
-        # The record has no server_id unless the server has been given another.
         return replace(current, server_id=int(self.record.server_id or current.server_id))
 
     def runs_with_other_id(self, current: ServerIdentity) -> bool:

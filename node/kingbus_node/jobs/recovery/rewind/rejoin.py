@@ -70,9 +70,9 @@ class RejoinOutcome:
         else:
             done = f"{server} has no errant transactions."
         sentences: list[Text] = [done, f"It is a replica of the cluster, {describe_lag(self.lag)}."]
-        if result.where_saved:  # a server without errant transactions had none to save
+        if result.where_saved:
             sentences.append(result.where_saved)
-        if self.marks:  # a mark says that the server differs from the source, or has not been compared with it
+        if self.marks:
             gravest = self.marks[0]
             remedy = self.remedy or gravest.remedy(server)
             sentences.append(Message(f"It is no candidate: it {gravest.reason}. ", remedy, "."))
@@ -127,7 +127,7 @@ def _comparison(context: JobContext, server: ReturningServer, request: RejoinReq
 def _rebuild(context: JobContext, run: RejoinRun, server: ReturningServer, fill: FillOptions) -> RejoinOutcome:
     copy = NewCopy(context, server, fill)
     run.rebuild(copy)
-    if not context.dry_run:  # a dry run has loaded no copy, so it has nothing to report
+    if not context.dry_run:
         for line in copy.report.lines():
             context.observer.note(line)
     return RejoinOutcome(run.result, copy.report, read_marks(server.session), lag=run.lag)

@@ -72,7 +72,7 @@ class ReturningServer:
 
     def __init__(self, session: DbaSession, leader: LeaderRequests, cluster: ClusterView) -> None:
         """Lock the server, unless it must not be changed."""
-        if cluster.by_position:  # the cluster follows its source by file and position
+        if cluster.by_position:
             raise OperationError(
                 f"the source has no GTIDs, so nothing tells what {session.address} has in common with it",
                 Reason.POSITION,
@@ -93,8 +93,7 @@ class ReturningServer:
         if session.job.changes_server:  # a session that only checks the server must not write to it
             remove_filter_probe(session)
         self.inspect()  # any promotion that this misses sees the lock
-        if problem := self._why_not_ours():
-            raise OperationError(Message(f"{self.address} ", problem), Reason.IN_USE)
+        self._refuse_other_use()
 
     @property
     def managed(self) -> ManagedServer:
@@ -142,39 +141,45 @@ class ReturningServer:
         name = source.server_uuid if self.session.dialect.has_server_uuid else str(source.server_id)
         return bool(self.errant.written_by(name))
 
-    def _why_not_ours(self) -> Text:
-        """Return why the server may be in other use, or belong to another cluster, to follow its address; or ''."""
+    def _refuse_other_use(self) -> None:
+        """Refuse a server that may be in other use, or belong to another cluster."""
         status = self.status
         upstream = status.upstream
-        # Something other than the cluster reads the server's binlog, such as a replica. Each item is a message.
         if status.other_readers and not self._await_no_readers():
-            return status.other_readers[0]
-        # `upstream` describes the server's replication, and is None if it is no replica.
+            raise self._in_use(status.other_readers[0])
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
-            return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
+            raise self._in_use(
+                f"replicates from {source}, and not from this cluster",
+                advice="If that is obsolete, run RESET REPLICA ALL",
+            )
         if unfinished_command(self.session) in (Command.REWIND, Command.REBUILD) or is_empty(self.session):
-            return ""  # an earlier run has checked its data, or it has none
-        if problem := self._why_data_not_ours():
-            return problem
+            return  # an earlier run has checked its data, or it has none
+        self._refuse_other_data()
         # A former source may be writable, as after its restart, and `settle` fences it.
         if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
-            return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
-        return ""
+            raise self._in_use(
+                "is writable and replicates from nobody, so it may be in use",
+                advice="If not, run SET GLOBAL read_only = ON",
+            )
+
+    def _in_use(self, predicate: Text, *, advice: Text = "") -> OperationError:
+        return OperationError(Message(f"{self.address} ", predicate), Reason.IN_USE, advice=advice)
 
     def _await_no_readers(self) -> bool:
         """Wait a moment until nobody but the cluster reads the server's binlog, and return whether that is so."""
         return self.session.wait_until(lambda: not self.managed.poll().other_readers, _READER_WAIT)
 
-    def _why_data_not_ours(self) -> Text:
-        """Return why the server's GTIDs do not show that its data is this cluster's, or ''."""
+    def _refuse_other_data(self) -> None:
+        """Refuse a server whose GTIDs do not show that its data is this cluster's."""
         status = self.status
         gtids = status.gtids
         # `applied` is MariaDB's gtid_slave_pos. This replica has data, but has not received a transaction yet.
         if status.upstream is not None and not gtids.executed and not gtids.applied:
-            return (
-                "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
-                "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
+            raise self._in_use(
+                "has no GTIDs yet, so nothing shows how far it has replicated",
+                advice="Let the source log a transaction, such as FLUSH ENGINE LOGS, and run the same command again "
+                "once that has arrived",
             )
         # MySQL's gtid_purged may come from a loaded dump, so it does not tell who has written to the server. A rebuild
         # protects such data: see `discarding`.
@@ -184,11 +189,10 @@ class ReturningServer:
         has_only_own_gtids = writers <= {status.identity.name}
         # A source can fail before the cluster has its first transaction.
         if self.shares_history or (self.check.was_source and has_only_own_gtids):
-            return ""
-        return Message(
-            "has data, but none of this cluster's transactions, so it may belong to another. To use it here, run ",
-            replace_command(self.address),
-            ", which deletes that data",
+            return
+        raise self._in_use(
+            "has data, but none of this cluster's transactions, so it may belong to another",
+            advice=Message("To use it here, run ", replace_command(self.address), ", which deletes that data"),
         )
 
     def _may_be_ours(self, upstream: Upstream) -> bool:
@@ -214,8 +218,9 @@ class ReturningServer:
             raise FencePassed(self.address, applications)
         if not self.session.wait_for_changes(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
             raise OperationError(
-                f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
+                f"{self.address} still has clients, which must not see their commits succeed",
                 Reason.IN_USE,
+                advice="KILL them, or restart it",
             )
         # Turning semi-sync off completes the waiting commits. Their clients are gone, so none sees a success.
         if read_semi_sync(self.session).is_enabled:
@@ -227,7 +232,7 @@ class ReturningServer:
     def _needs_fence(self) -> bool:
         """Return whether commits are waiting on the server, or it is a former source that clients could write to."""
         status = self.status
-        if status.commits_waiting:  # the commits wait for a semi-sync acknowledgement
+        if status.commits_waiting:
             return True
         # A server that is still fenced and has semi-sync on is treated as a source, even if it has a channel.
         is_half_demoted = status.access.is_fenced and status.semi_sync.is_enabled
@@ -286,7 +291,6 @@ class ReturningServer:
         session.observer.step(f"Stop all writes on {self.address}")
         variables = session.variables()
         channel = self._applying_channel()
-        # Only a rebuild sets `fence`, just before it deletes the data.
         must_fence = fence and not status.access.is_fenced
         try:
             if must_fence:
@@ -294,7 +298,7 @@ class ReturningServer:
                 session.after_changes(managed.await_killed)
             if status.semi_sync.is_enabled:  # or its applier would wait for an acknowledgement
                 managed.disable_semi_sync()
-            if channel is not None:  # it is a replica whose applier runs
+            if channel is not None:
                 session.run(session.dialect.stop_replica(channel.name, "SQL_THREAD"), timeout=_STOP_TIMEOUT)
             managed.stop_writes()
             session.after_changes(self.inspect)  # a replica has applied more of the log meanwhile
@@ -333,7 +337,9 @@ class ReturningServer:
             raise self._written_meanwhile()
 
     def _written_meanwhile(self) -> OperationError:
-        return OperationError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
+        return OperationError(
+            f"{self.address} was written to meanwhile", Reason.IN_USE, advice="Run the same command again"
+        )
 
     def allow_own_writes(self, *, allow: bool) -> list[str]:
         """Return the statements that let only administrators write, or nobody."""

@@ -38,6 +38,7 @@ from kingbus_node.jobs.recovery.rewind.memory_tables import open_memory_tables
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.problems import Problem
 
 _SHOWN: Final = 5
 _ROW_CONFLICTS: Final = (
@@ -64,21 +65,21 @@ class SourceComparison:
     ) -> None:
         self._session = server.session
         self._address = server.address
-        self._accepts = accept_differences
+        self._accept_differences = accept_differences
         self._source = source
         self._source_address = against or server.cluster.source
         self._source_name = None if against else server.cluster.source_identity.name
         self._lacks_server = server.cluster.follows_cluster and against is None
         self.report = FillReport(origin=str(self._source_address))
-        self.problem = ""  # why the server was left with the mark that it is not compared
+        self.why_not_compared = ""
 
     def check_possible(self, affected: AffectedTables) -> None:
         """Raise CannotUndoError if an undo would depend on a comparison that cannot be made."""
-        # A doubt says why the undo alone may leave wrong rows, as after a cascade that is not in the binlog.
-        if affected.doubt is not None and (problem := self._describe_unavailable()):
+        if affected.doubt is not None and (problem := self._find_access_problem()):
             raise UnprovableError(
-                f"{affected.doubt.text}, so it must be compared with the source, but {problem}",
+                f"{affected.doubt.text}, so it must be compared with the source, but {problem.summary}",
                 affected.doubt.obstacle,
+                advice=problem.advice,
             )
 
     @contextlib.contextmanager
@@ -137,11 +138,14 @@ class SourceComparison:
         names = marked_tables(self._session, Mark.NOT_COMPARED)
         return AffectedTables(frozenset(TableName(*name) for name in names) or None)
 
-    def _describe_unavailable(self) -> str:
-        """Return why this machine cannot read the source, with advice, or '' if it can."""
+    def _find_access_problem(self) -> Problem | None:
+        """Return the problem that keeps this machine from reading the source, if there is one."""
         if self._lacks_server:
-            return f"{self._source_address} is another Kingbus cluster, whose source --against must name"
-        return (problem := self._why_unavailable()) and f"{problem}. {_OTHER_LOGIN}"
+            summary = f"{self._source_address} is another Kingbus cluster, whose source --against must name"
+            return Problem(Reason.REQUEST, summary)
+        if summary := self._why_unavailable():
+            return Problem(Reason.LOGIN, summary, advice=_OTHER_LOGIN)
+        return None
 
     def _why_unavailable(self) -> str:
         """Return why this machine cannot read the source, or '' if it can."""
@@ -155,8 +159,8 @@ class SourceComparison:
 
     def _compare(self, affected: AffectedTables) -> None:
         """Run the comparison, and set or remove the server's marks as the table at the top of this file says."""
-        if problem := self._describe_unavailable():
-            self._leave_uncompared(affected, problem)
+        if problem := self._find_access_problem():
+            self._leave_uncompared(affected, str(problem))
             return
         verdict = self._verdict(affected.names)
         # Fewer tables were compared than named, so the source's later transactions have dropped or renamed one.
@@ -167,7 +171,7 @@ class SourceComparison:
         self.report.tables = verdict.tables
         if differences := verdict.differences or self._compare_non_transactional(affected):
             self._mark_different(differences)
-        elif verdict.uncompared:  # no difference was found, but the comparison of some tables did not come to a result
+        elif verdict.uncompared:
             self._leave_uncompared(affected, _summary(verdict.uncompared))
         else:
             remove_marks(self._session, Mark.NOT_COMPARED)
@@ -207,8 +211,8 @@ class SourceComparison:
         """Mark the server as different, and raise CannotUndoError unless the user accepts differences."""
         set_mark(self._session, Mark.DIFFERS, [(one.name.database, one.name.name) for one in differences])
         self.report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
-        self.report.proof = Proof.ACCEPTED if self._accepts else Proof.DIFFERS
-        if not self._accepts:
+        self.report.proof = Proof.ACCEPTED if self._accept_differences else Proof.DIFFERS
+        if not self._accept_differences:
             tables = [replace(one, ranges=()) for one in differences]  # status shows this text, so it names no row
             raise CannotUndoError(f"after the undo, it differs from the source: {_summary(tables)}", Obstacle.DIFFERS)
         self._session.observer.note(f"Accepted these differences: {_summary(differences)}.")
@@ -218,18 +222,16 @@ class SourceComparison:
         clients.
         """
         session = self._session
-        # `_accepts` is --accept-differences. A doubt means that only a comparison can prove the undo. The mark DIFFERS
-        # means that an earlier comparison has found a difference.
-        if not self._accepts and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
+        if not self._accept_differences and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
             raise OperationError(
-                f"{self._address} cannot be compared with the source, so it is no candidate: {problem}. Run the same "
-                "command again, or use --rebuild",
+                f"{self._address} cannot be compared with the source, so it is no candidate: {problem}",
                 Reason.UNFINISHED,
+                advice="Run the same command again, or use --rebuild",
             )
-        if affected.names is None:  # a mark stands for all tables only if it lists none
+        if affected.is_everything:  # a mark stands for all tables only if it lists none
             remove_marks(session, Mark.NOT_COMPARED)
         set_mark(session, Mark.NOT_COMPARED, [(str(schema), str(name)) for schema, name in affected.names or ()])
-        self.problem = problem
+        self.why_not_compared = problem
         session.observer.note(f"Not compared: {problem}.")
 
 

@@ -149,7 +149,7 @@ class RejoinRun:
             self._observer.note("The real run goes on with what those commits turn out to have changed.")
             return
         with self._list_errant() as errant:
-            if errant.problem is not None:  # the binlog cannot be read, or lacks some errant transactions
+            if errant.problem is not None:
                 raise errant.problem
             self._joiner.check_catch_up(server.without_errant, progress)
             self._check_undo()
@@ -372,6 +372,7 @@ class RejoinRun:
         except OSError as error:
             raise OperationError(
                 f"cannot save the errant transactions in {self._directory}",
+                Reason.FILE,
                 cause=error,
                 advice="Choose another with --save-dir",
             ) from error

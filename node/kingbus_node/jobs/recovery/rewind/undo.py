@@ -97,7 +97,6 @@ class Undo:
     def _check_rows(self, session: DbaSession, *, lock: bool) -> None:
         """Raise CannotUndoError unless the changed rows are still as the transactions have left them."""
         for rows in self._tables:
-            # `lock` is set inside the undo's transaction. The plan's early check leaves it off.
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotUndoError(
                     f"rows of {rows.table.name} on {session.address} were changed again, {_OTHER_CHANGES}",

@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import ColdRun, describe_break, replay, walk_past_cold
+from kingbus_node.archive.verify import ArchiveGap, ColdRun, describe_break, replay, walk_past_cold
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, Ints, gather, join_ranges
 from kingbus_node.binlog.stream import CHUNK, MAX_BUFFERED, EventBlock
@@ -131,8 +131,7 @@ class ArchivedBinlogs:
         holder = self._catalog.readable(start)
         for found in _read_ahead(walk_past_cold(self._catalog, start if holder is None else holder.first)):
             try:
-                # A text describes a gap or an unreadable object, and a `ColdRun` objects in cold storage.
-                if isinstance(found, str | ColdRun):
+                if isinstance(found, ArchiveGap | ColdRun):
                     raise ObjectError(str(found))
                 for part in _parts_of(*found, start=start, is_open=is_open):
                     if isinstance(part, Gap):

@@ -13,7 +13,7 @@ from kingbus_node.binlog.commit_time import SECOND
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
 from kingbus_node.util.problems import Message, Text
 
@@ -71,7 +71,9 @@ class ServedBinlogs:
             failures = failures + 1 if self._error else 0
             if failures == _MAX_FAILURES:
                 raise OperationError(
-                    f"cannot read {file.name} or the files before it, so the search stopped there", cause=self._error
+                    f"cannot read {file.name} or the files before it, so the search stopped there",
+                    Reason.BINLOGS,
+                    cause=self._error,
                 )
             if self._error:
                 yield Gap(Message(f"cannot read all of {file.name}: ", self._error), is_temporary=True)

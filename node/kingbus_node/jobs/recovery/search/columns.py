@@ -10,7 +10,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.rows import Row
 from kingbus_node.binlog.table_map import TableMap
 from kingbus_node.binlog.table_names import ColumnPattern, TableName
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 
 MAX_COMPARED: Final = 1 << 20  # bytes of a value; a longer one counts as changed
 
@@ -53,7 +53,11 @@ class ColumnFilter:
         """After a search, raise OperationError for a name that none of the updated tables has."""
         if unknown := self._tried - self._matched:
             names = ", ".join(sorted(map(str, unknown)))
-            raise OperationError(f"no table that was updated in that range has the column {names}. Check the name")
+            raise OperationError(
+                f"no table that was updated in that range has the column {names}",
+                Reason.REQUEST,
+                advice="Check the name",
+            )
 
     def _match(self, table: TableName, names: tuple[str, ...] | None) -> frozenset[int] | None:
         """Return the positions of the matching `names`, or None if those are unknown. Note the patterns that match."""

@@ -328,7 +328,7 @@ class Scanner:
         """
         table = txn.tables.get(event[TABLE_ID])
         kind = ROW_EVENTS[event[4]]
-        if table is None:  # the table does not meet the criteria
+        if table is None:
             return
         change = self._change(txn, table.name, kind)
         if self._spool is not None:
@@ -338,7 +338,7 @@ class Scanner:
                 large = self._spool.event(key)[2]
         try:
             counter = table.counter = table.counter or RowCounter(TableMap.parse(table.definition, self._flavor))
-            # There is a column filter only if the user has named columns. It is asked only within the range of time.
+            # The column filter is asked only within the range of time.
             if self._columns is None or not self._is_in_range(txn):
                 rows = counter.count(event) if large is None else counter.count_stream(large)
             else:

@@ -54,7 +54,6 @@ class Search:
                     if not self._has_passed_range():
                         gaps.append(found)
                 elif not isinstance(found, CommitTime):
-                    # It is a match or a note. A `CommitTime` only tells how far the scanner has come.
                     yield found
                 else:
                     self._tick()

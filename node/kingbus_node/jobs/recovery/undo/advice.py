@@ -42,7 +42,7 @@ def with_advice(
     source: DbaSession,
     arguments: Sequence[str],
     *,
-    has_spare: bool,
+    was_spare_given: bool,
 ) -> CannotUndoError:
     """Return the refusal as the user sees it, with a command that gets the rows back in another way if there is one.
 
@@ -52,11 +52,10 @@ def with_advice(
     if not originals or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
         advice = Message()
     elif isinstance(refusal, InseparableError):
-        # --table or --type selects changes that cannot be told from the others in their transaction.
         command = suggest("binlogs undo", *arguments, "--whole-transactions")
         advice = Message("If the other changes of these transactions were wrong too, undo them all: ", command)
     else:
-        advice = _advise_backup(refusal, originals, source, arguments, has_spare=has_spare)
+        advice = _advise_backup(refusal, originals, source, arguments, was_spare_given=was_spare_given)
     return CannotUndoError("cannot undo", refusal.obstacle, cause=refusal, advice=advice)
 
 
@@ -66,12 +65,11 @@ def _advise_backup(
     source: DbaSession,
     arguments: Sequence[str],
     *,
-    has_spare: bool,
+    was_spare_given: bool,
 ) -> Message:
     """Suggest the same undo with --spare if that can work, and otherwise a restore of the tables."""
     tables = list(dict.fromkeys(table for original in originals for table in original.transaction.tables))
-    # `has_spare` means that the user has already given --spare, and the undo was refused all the same.
-    can_use_spare = not has_spare and _spare_overcomes(refusal, originals)
+    can_use_spare = not was_spare_given and _spare_overcomes(refusal, originals)
     with suppress(ServerError):  # which must not hide the refusal
         tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, originals)]))
         can_use_spare = can_use_spare and _are_innodb(source, tables)
@@ -84,7 +82,6 @@ def _advise_backup(
 
 def _spare_overcomes(refusal: CannotUndoError, originals: Sequence[OriginalTransaction]) -> bool:
     """Return whether a spare server overcomes this refusal, and also that of each of the transactions."""
-    # NeedsOldDefinitionError means that only a backup has what is needed, such as a table's definition before DDL.
     needs_backup = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
     return needs_backup and all(spare_helps(original.transaction) for original in originals)
 

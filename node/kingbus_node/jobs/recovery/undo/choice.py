@@ -28,7 +28,7 @@ from kingbus_node.binlog.columns import ImageColumns
 from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.scan import Bools
 from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TableName, column_name
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
@@ -58,6 +58,10 @@ class Choice:
         options = {"--type": self.kinds, "--column": self.columns, "--keep-column": self.kept}
         return " ".join(sorted(f"{name} {value}" for name, values in options.items() for value in values))
 
+    @property
+    def is_everything(self) -> bool:
+        return not (self.kinds or self.columns or self.kept)
+
     def undoes(self, table: TableName, column: str) -> bool:
         """Return whether the updates of a column are to be undone."""
         is_named = not self.columns or any(pattern.matches(table, column) for pattern in self.columns)
@@ -65,7 +69,6 @@ class Choice:
 
     def kinds_in(self, part: TransactionPart, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
         """Return the kinds of row change to undo in a part's statements of one shape, or by default in any."""
-        # --column chooses only updates.
         if self.columns:
             return frozenset([ChangeKind.UPDATE])
         # Nothing in this part is left out by --table or --type.
@@ -89,11 +92,11 @@ class Choice:
                 # without any has no rows to undo, and stays.
                 if not original.transaction.kinds or any(map(kinds.intersection, original.transaction.kinds))
             ]
-        # --type or --column has ruled out every transaction.
         if not mistake.originals:
             raise OperationError(
                 f"the transactions have no change that matches {self}. The rows that a trigger has written count as "
                 "the type of the statement that fired it",
+                Reason.REQUEST,
                 advice=Message("See ", suggest("binlogs search")),
             )
 
@@ -101,7 +104,7 @@ class Choice:
         """Leave nothing to undo in the tables that have no chosen change, so that they cause no refusal. Raises
         OperationError for a name that matches no column, and ServerError.
         """
-        if not str(self):  # there are no options
+        if self.is_everything:
             return
         names = {part.table for part in mistake.parts}
         tables = {name: read_table(server, name) for name in names}
@@ -132,7 +135,7 @@ class Choice:
         # A part's `selected` is set if --table or --type selects only some of its changes.
         has_narrowed_part = any(part.is_partly_undone or part.selected is not None for part in mistake.parts)
         # No option and no earlier run has left anything out, so the changes need not be copied.
-        if not str(self) and not has_narrowed_part:
+        if self.is_everything and not has_narrowed_part:
             yield mistake, 0
             return
         with closing(ChosenChanges(mistake, self, tables)) as chosen:
@@ -180,6 +183,7 @@ def _tables_with(pattern: ColumnPattern, tables: Mapping[TableName, TableDefinit
         raise OperationError(
             f"the changed tables ({list_some(sorted(map(str, tables)))}) have no column {pattern}, or it is a "
             "generated column",
+            Reason.REQUEST,
             advice="Check the name. For a generated column, name the columns in its expression",
         )
     return found
@@ -256,7 +260,6 @@ class ChosenChanges(Mistake):
     def _scope(self, part: TransactionPart, kinds: frozenset[ChangeKind]) -> int:
         """Return the scope that has these kinds of change, with the updates of only the chosen columns."""
         table = self._tables_by_name[part.table]
-        # Every column and every kind of change is chosen.
         if not table.kept and len(kinds) == len(ChangeKind):
             return WHOLE
         columns = sum(scope for at, scope in self._column_scopes(part).items() if at not in table.kept)
@@ -395,7 +398,6 @@ def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     for share in piece.part.shares:
         if share.shape is _shape_of(piece):
             records += [*share.rows_left_by_scope.items(), (WHOLE, share.rows_left)]
-    # No earlier run has undone only some of the types or columns in this part.
     if not records:
         yield piece, 0
         return

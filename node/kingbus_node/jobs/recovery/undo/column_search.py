@@ -39,9 +39,10 @@ def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
             return connections.enter_context(closing(login.connect(address)))
         except ServerError as error:
             raise OperationError(
-                "--column needs the names of columns from the source. Check --defaults-file and --source",
+                "--column needs the names of columns from the source",
                 Reason.LOGIN,
                 cause=error,
+                advice="Check --defaults-file and --source",
             ) from error
 
     def run() -> Iterator[Match | Gap | Note]:

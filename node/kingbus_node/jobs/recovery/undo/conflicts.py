@@ -51,7 +51,6 @@ def skipped_changes(
     """Yield the changes of the rows that have a conflict, newest first."""
     for batch in batches:
         skipped = ledger.skipped(batch.steps)
-        # No row of this batch has a conflict.
         if not skipped:
             continue
         for piece in batch.pieces:
@@ -64,7 +63,6 @@ def _skipped_change(table: UndoTable, piece: Piece, step: int, conflict: Conflic
     """Decode the change with the number `step`, which is among those of `piece`."""
     run = piece.run
     row = step - piece.step
-    # An insert has no row before, and a delete has none after.
     before = table.decode(run.table, run.before[row]) if run.before else None
     after = table.decode(run.table, run.after[row]) if run.after else None
     values = after or before or {}

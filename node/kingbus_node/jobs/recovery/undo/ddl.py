@@ -52,7 +52,7 @@ def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -
         except (QueryError, Refused) as error:
             if error.code not in (ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK):
                 advice = "Remove the cause, and run the command again"
-                raise OperationError(f"cannot {purpose}", cause=error, advice=advice) from error
+                raise OperationError(f"cannot {purpose}", Reason.STATEMENT, cause=error, advice=advice) from error
         finally:
             # A trigger's settings may have changed the character set, so put the session back as it was.
             session.run(
@@ -60,7 +60,7 @@ def run_ddl(session: DbaSession, purpose: str, statement: str, *settings: str) -
             )
         session.tick(_LOCK_WAIT)
     raise OperationError(
-        f"cannot {purpose}: a transaction on {session.address} keeps a table open. Run the command again when it has "
-        "ended",
+        f"cannot {purpose}: a transaction on {session.address} keeps a table open",
         Reason.BUSY,
+        advice="Run the command again when it has ended",
     )

@@ -117,7 +117,6 @@ class DroppedTableHistory:
         self.restoring_transactions.add(transaction)
         for part in self._written_to(lost):
             part.rows_left = 0
-        # There is no such part if the table was empty when it was dropped.
         if (dropped_rows := lost.original.parts.get(lost.name)) is not None:
             dropped_rows.rows_left = 0
 

@@ -21,7 +21,6 @@ def check_former_keys(
     Raises NeedsOldDefinitionError and ServerError.
     """
     deleting = [part for part in parts if part.original.transaction.counts[part.table, ChangeKind.DELETE]]
-    # No constraint was dropped after the mistake, or there is no delete that could have cascaded.
     if not dropped or not deleting:
         return
     keys = read_foreign_keys(source, {part.table for part in deleting}, may_list=source.grants.has("PROCESS"))

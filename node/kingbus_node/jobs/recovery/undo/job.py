@@ -23,12 +23,15 @@ from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest,
 from kingbus_node.jobs.recovery.undo.run import NamedTransactions, UndoRun
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.gtid_text import normalize_gtids
-from kingbus_node.util.problems import Message
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 
 class TransactionNameError(OperationError):
     """The request does not name transactions of the cluster's flavor."""
+
+    def __init__(self, summary: Text, *, advice: Text = "") -> None:
+        super().__init__(summary, Reason.REQUEST, advice=advice)
 
 
 def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:

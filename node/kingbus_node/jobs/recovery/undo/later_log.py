@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
@@ -97,10 +97,9 @@ class LaterLog:
         for run in self._binlogs.read_from(self._scanner.last or first.start, first.committed):
             for found in self._scanner.scan_or_pass(run):
                 if isinstance(found, Gap):
-                    # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                     if found.is_temporary:
                         problem = Message(found.reason, ". Nothing was changed")
-                        raise OperationError(problem, advice="Run the command again")
+                        raise OperationError(problem, Reason.BINLOGS, advice="Run the command again")
                     self._gap = self._gap or found
                 session.tick()
                 if self._scanner.scanned > _QUIET_BYTES:
@@ -202,7 +201,6 @@ class LaterLog:
             altered = (table for table, kinds in changed_tables(statement) if kinds == (ChangeKind.DDL,))
             self.dropped_keys |= dict.fromkeys(altered, name)
         for table, alter in altered_tables(statement, self._tables, self._fold).items():
-            # The statement is no ALTER TABLE that is known to keep all rows.
             if alter is None:
                 self._replacements[table] = place, name
             else:

@@ -54,11 +54,12 @@ class ClusterLog(ServedBinlogs):
         own = self._cluster.state.metadata.archive
         # No archive is set up, or the nodes have not begun to write one.
         if not own or not own.parts:
-            raise OperationError("the cluster has no archive: see docs/tasks/set-up-the-archive.md", Reason.BACKUP)
+            raise OperationError(
+                "the cluster has no archive", Reason.BACKUP, advice="see docs/tasks/set-up-the-archive.md"
+            )
         name = own.parts[-1].name
-        # The user has named another archive with --archive.
         if self._context.archive_name not in (None, name):
-            raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
+            raise OperationError(f"the cluster's archive is {name}", Reason.BACKUP, advice="Leave out --archive")
         # The nodes have found another history's binlogs at this URL, and store nothing there any more.
         if own.foreign is not None:
             advice = Message("see ", suggest("archive status"))
@@ -246,7 +247,6 @@ class _ArchivedFile:
             if isinstance(run, Gap):
                 problem = f"the archive has a gap in {self._name}"
                 raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG, cause=run.reason)
-            # The next file begins.
             if run.file != self._name:
                 return
             end = run.position
@@ -263,7 +263,7 @@ def _begin_at(offset: int, runs: Iterator[Run | Gap]) -> Iterator[Run | Gap]:
     first = next(runs, None)
     if isinstance(first, Run):
         yield Run(first.file, offset, _skip(offset - first.position, first.chunks))
-    elif first is not None:  # a gap, which is passed on
+    elif first is not None:
         yield first
     yield from runs
 

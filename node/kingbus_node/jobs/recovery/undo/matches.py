@@ -17,7 +17,7 @@ from kingbus_node.binlog.commit_time import SECOND
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.table_names import ChangeKind
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
@@ -64,8 +64,8 @@ class Matches:
         self._cluster = cluster
         self._criteria = search.criteria
         self._options_digest = _digest(search.typed_options)[:12]
-        self._last = ""  # the digest of the last match of an earlier run
-        self._undo = ""  # the last transaction so far that belongs to an undo
+        self._earlier_range: RangeRecord | None = None
+        self._last_undo = ""  # the last transaction so far that belongs to an undo
         self._found: dict[str, tuple[FilePosition, int]] = {}  # the start and the commit time of each match, by name
         # The matches that are not undone:
         self._undos = 0  # those that belong to earlier undos
@@ -81,7 +81,7 @@ class Matches:
             self._session.observer.note(line)
         if not self._found:
             advice = Message("Check the options with ", suggest("binlogs search"))
-            raise OperationError("no transaction matches", advice=advice)
+            raise OperationError("no transaction matches", Reason.REQUEST, advice=advice)
         if self._search.has_moving_range:
             last = _digest(next(reversed(self._found)))
             self.savepoints = [RangeRecord(self._options_digest, self._criteria.since or 0, last).name()]
@@ -94,7 +94,7 @@ class Matches:
             record = RangeRecord.parse(statement.data)
             if record and record.words == self._options_digest:
                 self._criteria = replace(self._criteria, since=record.since)
-                self._last = record.last
+                self._earlier_range = record
 
         since = self._criteria.since
         search = Search(Criteria(kinds=frozenset(), since=since), watch=watch, tick=self._session.tick)
@@ -119,7 +119,7 @@ class Matches:
     def _watch_undos(self, statement: Statement, name: str, _place: FilePosition) -> None:
         """Note a transaction that has the savepoint of an undo, before the search reports it as a match."""
         if ANY_RECORD.match(statement.data):
-            self._undo = name
+            self._last_undo = name
 
     def _collect(self) -> None:
         """Run the search and keep its matches. Refuse if the binlogs do not cover the range, or a column is unknown."""
@@ -135,22 +135,26 @@ class Matches:
         # Files have their times in seconds. One more shows whether the range starts just before the oldest.
         for found in search.run(self._binlogs.read(max(0, (criteria.since or 0) - SECOND))):
             if isinstance(found, Gap):
-                # The download of a file has failed, or the nodes have no binlogs. Another attempt may read them.
                 if found.is_temporary:
-                    raise OperationError(Message(found.reason, ". Nothing was changed. Run the command again"))
+                    problem = Message(found.reason, ". Nothing was changed")
+                    raise OperationError(problem, Reason.BINLOGS, advice="Run the command again")
                 raise CannotUndoError(
                     "the binlogs have a gap in that range", Obstacle.NOT_IN_BINLOG, cause=found.reason
                 )
             if isinstance(found, Match):
                 self._add(found, has_ended=has_ended)
                 # An earlier run has recorded this as its last match, so any further ones are new.
-                if self._last and _digest(found.name) == self._last:
+                if self._earlier_range is not None and _digest(found.name) == self._earlier_range.last:
                     has_ended = True
             else:  # a note, which may say that a prepared XA transaction was rolled back
                 self._found.pop(found.rolled_back, None)
         # The last match of the first run was not found again, so it is not known where its range ends.
-        if self._last and not has_ended:
-            raise OperationError("an earlier run of this search had other matches. Give --time and --until as dates")
+        if self._earlier_range is not None and not has_ended:
+            raise OperationError(
+                "an earlier run of this search had other matches",
+                Reason.REQUEST,
+                advice="Give --time and --until as dates",
+            )
         self._check_start(search.first)
         if columns is not None:
             columns.check_names()
@@ -161,7 +165,7 @@ class Matches:
         # This is the statement's text, or None for a transaction that has changed rows.
         ddl = match.changes[0].statement if is_only_ddl else None
         # DDL has no savepoint. That of an undo is known by its comment, or by the name of a staging table.
-        if match.name == self._undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
+        if match.name == self._last_undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
             self._undos += 1
         elif ddl and not self._takes_ddl(ddl):
             self._ddl.append(match.name)
@@ -169,9 +173,9 @@ class Matches:
             self._later += 1
         elif len(self._found) == MAX_TRANSACTIONS:
             raise CannotUndoError(
-                f"more than {MAX_TRANSACTIONS:,} transactions match up to {_time(match.commit.time)}. Undo "
-                "shorter ranges, newest first",
+                f"more than {MAX_TRANSACTIONS:,} transactions match up to {_time(match.commit.time)}",
                 Obstacle.TOO_LARGE,
+                advice="Undo shorter ranges, newest first",
             )
         else:
             self._found[match.name] = FilePosition(match.file, match.position), match.commit.time
@@ -209,7 +213,7 @@ class Matches:
         if times := [time for _, time in self._found.values()]:
             count = "1 transaction matches" if len(times) == 1 else f"{len(times):,} transactions match"
             yield f"{count}, from {_time(min(times))} to {_time(max(times))}."
-        if self._last:
+        if self._earlier_range is not None:
             yield "This search has run before, so it uses the time range of that first run."
         if self._later:
             yield f"Later matches are not undone: {self._later:,}. To include them, give --time and --until as dates."

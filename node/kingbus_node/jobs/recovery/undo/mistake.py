@@ -354,8 +354,9 @@ class Mistake(TransactionReader):
             return False
         if len(self.originals) == MAX_TRANSACTIONS:
             raise CannotUndoError(
-                f"these are more than {MAX_TRANSACTIONS:,} transactions. Undo them in parts, newest first",
+                f"these are more than {MAX_TRANSACTIONS:,} transactions",
                 Obstacle.TOO_LARGE,
+                advice="Undo them in parts, newest first",
             )
         self._starts.add(start)
         self.add(event)

@@ -145,7 +145,7 @@ class UndoPlan:
         `kinds` is the number of kinds of change, summed over the tables.
         """
         parts = sum(1 for part in self._mistake.parts if part.rows_left)
-        return kinds == len(self.tables) == parts and not any(table.lookup.is_scan for table in self.tables.values())
+        return kinds == len(self.tables) == parts and all(table.has_key for table in self.tables.values())
 
     def _check_again(self, *, finds_reinserted: bool) -> None:
         """Enter all steps in a new ledger. `finds_reinserted`: also look for deleted rows that are back unchanged."""
@@ -155,7 +155,6 @@ class UndoPlan:
 
     def _groups_of(self, names: Collection[TableName]) -> Iterator[Group]:
         """Yield the changes to some tables, without checking them."""
-        # The mistake has only deleted rows.
         if not names:
             return
         for batch in self.batches():
@@ -240,7 +239,7 @@ class UndoPlan:
         """Pause before another attempt at a batch that has failed on a lock. Otherwise raise OperationError."""
         address = self._session.address
         if error.code not in _LOCK_ERRORS:
-            raise OperationError(f"{address} has rolled back a batch", cause=error) from error
+            raise OperationError(f"{address} has rolled back a batch", Reason.STATEMENT, cause=error) from error
         if attempts == _ATTEMPTS:
             raise OperationError(
                 f"other transactions on {address} keep the rows locked",
@@ -343,7 +342,9 @@ class UndoPlan:
                 # Triggers matter only if the plan has assumed that the table has none.
                 has_new_triggers = not table.may_have_triggers and has_triggers(session, table.name)
                 if has_new_triggers or read_table(session, table.name) != table.matched.definition:
-                    raise OperationError(f"{table.name} was altered during the undo. Run the same command again")
+                    raise OperationError(
+                        f"{table.name} was altered during the undo", Reason.CHANGED, advice="Run the same command again"
+                    )
             check_writable(session)
             yield
         finally:

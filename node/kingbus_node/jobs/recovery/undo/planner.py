@@ -124,7 +124,7 @@ class Planner:
         Otherwise it may exist under another key, and still have the wrong values. `chosen` is the very object `mistake`
         unless the options or an earlier run have left some changes out.
         """
-        if table.lookup.is_scan:  # the table has no key, so any update hides a row
+        if not table.has_key:  # any update hides a row
             return False
         # The options leave out some of the mistake's own deletes, and one of those may have removed the row.
         if chosen.left_out[table.name, ChangeKind.DELETE]:

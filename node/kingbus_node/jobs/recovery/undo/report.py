@@ -29,7 +29,7 @@ def report_conflicts(
     staged: Mapping[TableName, TableName],
     result: UndoResult,
     *,
-    skips: bool,
+    skip_conflicts: bool,
 ) -> None:
     """Show the conflicts and enter them in `result`, if there are any. Save them if they are skipped, or too many.
 
@@ -42,8 +42,7 @@ def report_conflicts(
     if not result.conflicts:
         return
     unpaired = _unpaired_table(plan)
-    # `skips` is the option --skip-conflicts.
-    will_skip = skips and unpaired is None
+    will_skip = skip_conflicts and unpaired is None
 
     def save() -> None:
         file.save(_skipped_changes(session, plan, staged))

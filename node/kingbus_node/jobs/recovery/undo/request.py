@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus_node.binlog.table_names import TablePattern
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.undo.choice import Choice
 from kingbus_node.jobs.recovery.undo.conflicts import SkippedChange
 from kingbus_node.jobs.recovery.undo.matches import UndoSearch
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.problems import Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +81,9 @@ class UndoResult:
 
 class ConflictsError(OperationError):
     """Rows were changed again after the mistake, and the user has not agreed to skip them."""
+
+    def __init__(self, summary: Text, *, advice: Text = "") -> None:
+        super().__init__(summary, Reason.CANNOT_UNDO, advice=advice)
 
 
 class SkippableConflictsError(ConflictsError):

@@ -134,7 +134,6 @@ class RowCheck(ABC):
         self._assignments = {}
         traced: dict[UndoTable, list[_Traced]] = defaultdict(list)
         for group in groups:
-            # The plan sets `trace_all` for a batch whose rows it compares with the prediction after writing them.
             is_traced = np.ones(len(group.steps), np.bool_) if trace_all else self._check_together(group)
             if is_traced.any():
                 traced[group.table] += _whole_rows(group.subset(np.flatnonzero(is_traced).tolist()))
@@ -156,7 +155,6 @@ class RowCheck(ABC):
         if group.after is not None and not is_traced.all():
             is_traced |= ~self._find_unchanged(group, ends)
         is_plain = ~is_traced
-        # These changes are deletes.
         if group.after is None:
             for row in self._reinserted(group):
                 # A traced delete is judged later, together with the other steps of its key.
@@ -241,8 +239,8 @@ class RowCheck(ABC):
         if result is not None:
             track = self._track(table, _key(table, result), found)
             # A delete and a newer insert with the same key count as one row, and so as one chain. In a table without a
-            # key (`is_scan`), equal rows are independent of each other.
-            if change.after is None and track.freed_by is not None and not table.lookup.is_scan:
+            # key, equal rows are independent of each other.
+            if change.after is None and track.freed_by is not None and table.has_key:
                 chain = track.freed_by
                 # The inserted row was deleted after the mistake. Only the user knows whether that delete was meant for
                 # the old row too.
@@ -250,7 +248,6 @@ class RowCheck(ABC):
                     self._ledger.add_row_conflict(Conflict(chain, chain, ConflictKind.ROW_GONE, ""))
             track.freed_by = None
             track.rows.append((chain, result, rewritten))
-        # This is not the newest step of its row.
         if chain != step:
             self._ledger.link(step, chain)
         self._add_moves(table, step, chain, row, result)
@@ -327,8 +324,7 @@ class RowCheck(ABC):
             self._assignments[update.step] = Assignment(table.with_results(undone, update.mapped))
             return ()
         results = [formula.position for formula in stale]
-        # A formula without a position is a CHECK constraint.
-        has_check = None in results
+        has_check = any(formula.is_check for formula in stale)
         # Only MariaDB's CHECK constraints are formulas, because it does not test them on row events. And older servers
         # do not compute a generated column that a row event leaves out.
         needs_sql = has_check or not self._session.dialect.derives_columns_of_row_events
@@ -382,7 +378,7 @@ class RowCheck(ABC):
         for forms in table.lookup.rows(self._session, keys, list(table.fields.values()), self._lock):
             row = dict(zip(table.fields, forms, strict=True))
             rows = found.setdefault(_key(table, row), [])
-            if table.lookup.is_scan or not rows:  # two spellings of a key find the same row
+            if not table.has_key or not rows:  # two spellings of a key find the same row
                 rows.append(row)
         return found
 
@@ -436,7 +432,7 @@ class FirstCheck(RowCheck):
         assert group.before is not None
         table = group.table
         # In a table without a key, an equal row may be another one that was never deleted.
-        if not self._finds_reinserted or table.lookup.is_scan:
+        if not self._finds_reinserted or not table.has_key:
             return []
         old = group.before
         found = set(table.lookup.rows(self._session, old.forms(table.key), table.fields_at(table.plain), self._lock))
@@ -451,7 +447,6 @@ class FirstCheck(RowCheck):
         clears that suspicion if the column has the value from before that one.
         """
         step, _, before, after, changed = change
-        # Only updates are followed.
         if before is None or after is None:
             return newer
         # These are the columns of this update that were written again, as a newer step or the row itself shows.

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.wanted import WantedGtids, WantedSet
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.variables import read_variable
@@ -152,13 +152,17 @@ class UndoRun:
                     places = [original.start for original in mistake.originals]
                     self._attempt(named._replace(places=places), compares_all=True)
                     return
-                raise with_advice(error, mistake.originals, session, request.arguments, has_spare=has_spare) from error
+                raise with_advice(
+                    error, mistake.originals, session, request.arguments, was_spare_given=has_spare
+                ) from error
             except BinlogError as error:
-                raise OperationError("cannot read the cluster's binlogs", cause=error) from error
+                raise OperationError("cannot read the cluster's binlogs", Reason.BINLOGS, cause=error) from error
             except sqlite3.Error as error:
                 # The ledger of conflicts is a temporary SQLite database.
                 advice = "Check the space in TMPDIR"
-                raise OperationError("cannot write a temporary file", cause=error, advice=advice) from error
+                raise OperationError(
+                    "cannot write a temporary file", Reason.FILE, cause=error, advice=advice
+                ) from error
 
     def _complete_from_spare(self, mistake: Mistake, selection: Selection, *, compares_all: bool) -> None:
         """Add the rows that the binlog lacks to the mistake, if the user has given a spare server."""
@@ -208,7 +212,7 @@ class UndoRun:
             others = _list_other_tables(mistake)
             only = f", only {others}" if others else ""
             problem = f"the transactions changed no table that --table names{only}"
-            raise OperationError(problem, advice="Check the pattern")
+            raise OperationError(problem, Reason.REQUEST, advice="Check the pattern")
 
     def _find_work(self, mistake: Mistake) -> _Work:
         """Take from the mistake the changes that earlier runs have undone, and the tables without a chosen change."""
@@ -303,8 +307,10 @@ class UndoRun:
     def _report_conflicts(self, work: _Work, plan: UndoPlan) -> None:
         """Show the plan's conflicts, if it has any. Raises ConflictsError unless they are to be skipped."""
         staged = work.restorer.staged
-        skips = self._request.skip_conflicts
-        report_conflicts(self._context, self._session, plan, work.conflict_file, staged, self.result, skips=skips)
+        skip = self._request.skip_conflicts
+        report_conflicts(
+            self._context, self._session, plan, work.conflict_file, staged, self.result, skip_conflicts=skip
+        )
 
     def _advise_on_conflicts(self, work: _Work, planner: Planner, plan: UndoPlan) -> Message:
         """Return the command that gets past the conflicts: with --keep-column if that helps, or else by skipping."""
@@ -333,7 +339,6 @@ class UndoRun:
             resolved = f"{result.conflicts - remaining:,} of {result.conflicts:,}"
             note(f"  {shell_words(*options)} (recommended, resolves {resolved}): {unrestored.if_kept(harmless)}")
         note(f"  --skip-conflicts: {unrestored.if_skipped()}")
-        # Other columns were changed again too, and the mistake has updated them.
         if values := unrestored.if_kept(column for column in result.conflict_columns if column not in harmless):
             note(f"  --keep-column (not recommended, because these may be the damaged values): {values}")
         return options
@@ -388,13 +393,15 @@ class UndoRun:
         if self._is_confirmed or self._session.observer.dry_run:
             return
         if not self._context.confirm("Undo these changes?"):
-            raise OperationError("nothing was changed", advice="To undo without a question, add --yes")
+            raise OperationError(
+                "nothing was changed", Reason.NOT_CONFIRMED, advice="To undo without a question, add --yes"
+            )
         wait_for_log(self._session, self._cluster)  # the check and the question may have taken long
         later_log.catch_up(self._session)
         # Another undo of the same transactions has committed since this run first read the log.
         if later_log.undone_by != self.result.undone_by:
             problem = f"{later_log.undone_by} has undone some of the rows meanwhile"
-            raise OperationError(problem, advice="Run the command again")
+            raise OperationError(problem, Reason.CHANGED, advice="Run the command again")
         later_log.check()
         self._is_confirmed = True
 
@@ -431,7 +438,6 @@ def _check_numbering(mistake: Mistake, later_log: LaterLog) -> None:
     if later_log.taken_back_by:
         return
     for part in mistake.parts:
-        # The part needs no more work, or no earlier run has counted its changes in the other way.
         if not part.rows_left or not part.has_other_numbering:
             continue
         earlier_run = f"an earlier run, up to {later_log.undone_by}"
@@ -441,4 +447,4 @@ def _check_numbering(mistake: Mistake, later_log: LaterLog) -> None:
         if not part.is_from_spare:
             raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
         advice = f"Undo that run's transactions first, or add --keep-table {shell_words(part.table)}"
-        raise OperationError(f"{problem} without --spare", advice=advice)
+        raise OperationError(f"{problem} without --spare", Reason.CANNOT_UNDO, advice=advice)

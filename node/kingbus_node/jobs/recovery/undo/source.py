@@ -31,9 +31,9 @@ def check_source(session: DbaSession, cluster: ClusterView) -> None:
     # The nodes' address for the source, or that of --source, leads to another server from this machine.
     if session.dialect.flavor is not cluster.flavor or identity.name != expected.name:
         raise OperationError(
-            f"{address} is not the cluster's source, which the nodes know as {cluster.source}. Give --source the "
-            "address at which this machine reaches that server",
+            f"{address} is not the cluster's source, which the nodes know as {cluster.source}",
             Reason.POSITION,
+            advice="Give --source the address at which this machine reaches that server",
         )
     check_writable(session)
     comparison = compare(read_gtids(session).executed, cluster.state)
@@ -73,8 +73,9 @@ def check_own_writes(session: DbaSession, originals: Iterable[OriginalTransactio
     if foreign and any(channel.connected or channel.applying for channel in read_channels(session)):
         raise OperationError(
             f"{session.address} is a replica, and {foreign.name} was written by the server with server_id "
-            f"{foreign.server_id}. An undo here would not reach that server. Use a cluster that reads from there",
+            f"{foreign.server_id}. An undo here would not reach that server",
             Reason.IN_USE,
+            advice="Use a cluster that reads from there",
         )
 
 

@@ -33,7 +33,6 @@ def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | 
     """
     before = None if change.before is None else change.table.values(change.before)
     after = None if change.after is None else change.table.values(change.after)
-    # An insert has no row before, and a delete has none after.
     if before is None:
         return f"DELETE FROM {quote_table(table.name)} WHERE {_condition(table, after or {})}"
     if after is None:
@@ -72,8 +71,9 @@ def check_spelling(table: UndoTable, change: RowChange) -> None:
         if (data := before.get(position)) and data != after.get(position) and has_sql_types(data):
             raise CannotUndoError(
                 f"a JSON value in {table.name} holds a DECIMAL, a time or bytes, which SQL would turn into another "
-                "type. Only an account that may run BINLOG statements can bring it back",
+                "type",
                 Obstacle.NOT_APPLIED,
+                advice="Only an account that may run BINLOG statements can bring it back",
             )
 
 
@@ -88,12 +88,12 @@ def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
         elif field.column.type is ColumnType.JSON:
             # Only a table without a key is searched by JSON. A digest is compared, because = is not exact for it.
             conditions.append(f"{field.expression} = '{field.form(data)}'")
-        elif field.is_string and table.lookup.is_scan:
-            # `is_scan` means that the table has no key. A collation could then match a row that differs in case.
+        elif field.is_string and not table.has_key:
+            # A collation could match a row that differs in case.
             conditions.append(f"CAST({name} AS BINARY) = {_string(field.string(data), 'binary')}")
         else:
             conditions.append(field.equals(_literal(table, field, data)))
-    return " AND ".join(conditions) + (" LIMIT 1" if table.lookup.is_scan else "")
+    return " AND ".join(conditions) + ("" if table.has_key else " LIMIT 1")
 
 
 def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:

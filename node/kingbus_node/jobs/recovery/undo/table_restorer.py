@@ -71,7 +71,6 @@ class TableRestorer:
 
     def _read_state(self, lost: LostTable) -> _TableState:
         """Return the state of a table on the source. Raises CannotUndoError if a dropped one cannot come back."""
-        # The statement was a TRUNCATE, or has removed partitions.
         if not lost.removal.drops:
             return _TableState.EMPTIED
         self._check_dropped(lost)
@@ -127,6 +126,7 @@ class TableRestorer:
             if self._mistake.counts()[name, ChangeKind.UPDATE]:
                 raise OperationError(
                     f"columns of {name} cannot be chosen while it is dropped",
+                    Reason.CANNOT_UNDO,
                     advice="Undo the DROP alone, and then run this command again",
                 )
 
@@ -134,9 +134,9 @@ class TableRestorer:
         grants = self._session.grants
         if missing := [name for name in privileges if not grants.has(name, f"{table.database}.*")]:
             raise OperationError(
-                f"{self._session.login.user} needs {', '.join(missing)} to bring {table} back. Use another account, or "
-                f"as an administrator run: {grants.statement(missing)};",
+                f"{self._session.login.user} needs {', '.join(missing)} to bring {table} back",
                 Reason.PRIVILEGES,
+                advice=f"Use another account, or as an administrator run: {grants.statement(missing)};",
             )
 
     def _present_triggers(self, lost: LostTable) -> dict[str, str]:
@@ -156,6 +156,9 @@ class TableRestorer:
         (shown,) = self._session.table(f"SHOW CREATE TABLE {quote_table(table)}")
         create = CreateTable(shown["Create Table"] or "", {})
         return "auto_increment" in create.words and counter_of(create) < counter
+
+    def _has_database(self, database: str) -> bool:
+        return bool(self._collation(database))
 
     def _collation(self, database: str | None) -> str:
         """Return the default collation of a database, or '' if it does not exist."""
@@ -210,7 +213,6 @@ class TableRestorer:
     def staging(self) -> Iterator[None]:
         """Create empty staging tables, and direct the mistake's rows to them. Drop them again if the block fails."""
         session = self._session
-        # No table has to be created.
         if not self.staged:
             yield
             return
@@ -220,8 +222,7 @@ class TableRestorer:
             self._drop_staging()
             for lost in self._missing:
                 database = str(lost.name.database)
-                # A database without a collation does not exist, as after DROP DATABASE.
-                if database not in created_databases and not self._collation(database):
+                if database not in created_databases and not self._has_database(database):
                     run_ddl(session, f"create the database {database}", lost.create_database)
                     created_databases.append(database)
                 run_ddl(session, f"create {lost.name}", lost.create_staging(self.staged), _use(lost.name))

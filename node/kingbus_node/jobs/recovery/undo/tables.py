@@ -25,6 +25,10 @@ class Formula(NamedTuple):
     position: int | None  # in a row image; None for a constraint
     inputs: frozenset[int]  # the plain columns that it depends on; in doubt, a column is included
 
+    @property
+    def is_check(self) -> bool:
+        return self.position is None
+
 
 class UndoTable:
     """A table whose changes are to be undone. Columns are named by their positions in a row image.
@@ -50,11 +54,11 @@ class UndoTable:
             position for position in self.plain if self.fields[position].column.type is ColumnType.JSON
         ]
         self.key = [field.position for field in matched.key] or self.plain
-        self.lookup = RowLookup(self.name, self.fields_at(self.key), matched.index, is_scan=not matched.key)
+        self.has_key = bool(matched.key)
+        self.lookup = RowLookup(self.name, self.fields_at(self.key), matched.index, is_scan=not self.has_key)
         self.formulas = _formulas(matched, read_unenforced_checks(session, self.name))
-        # A formula without a position is a CHECK constraint, which stores no value.
         self.uses_time_zone = any(
-            formula.position is not None and columns[position].type == "timestamp"
+            not formula.is_check and columns[position].type == "timestamp"
             for formula in self.formulas
             for position in formula.inputs
         )

@@ -52,8 +52,9 @@ def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
     if denied := log_whole_rows(session):
         raise CannotUndoError(
             f"{session.login.user} may not set {denied} for its session, without which the undo would not be logged "
-            f"as whole rows. Make that the default of {session.address}, or use another account",
+            "as whole rows",
             Obstacle.SETTINGS,
+            advice=f"Make that the default of {session.address}, or use another account",
         )
     session.connection.run([
         SQL_SESSION,
@@ -231,7 +232,7 @@ class _Updates:
         mapped = group.run.table
         self._steps = group.steps
         # In a table without a key, the server needs the whole row to find it.
-        self._finder = mapped if self._table.lookup.is_scan else mapped.only(self._table.key)
+        self._finder = mapped.only(self._table.key) if self._table.has_key else mapped
         self._keys = group.after.columns.images(position for position, _ in self._finder.columns)
         # A row that needs no tracing has all of these as its update left them, whether that changed them or not.
         self._columns = self._table.with_results(group.changed, mapped)

@@ -45,6 +45,10 @@ class Relation:
     triggers: dict[str, tuple[frozenset[ChangeKind], SqlText]] = field(default_factory=dict)  # by lower-case name
     is_versioned: bool = False
 
+    @property
+    def is_view(self) -> bool:
+        return self.query is not None
+
 
 class Dependencies:
     """Holds the schema so far, and the dependencies that its history has shown.
@@ -210,14 +214,14 @@ class Dependencies:
     def _rename_all(self, names: list[TableName], gtid: str) -> None:
         """Apply a RENAME TABLE, in whose `names` each old name is followed by the new one."""
         known = [self.relations[name] for name in names if name in self.relations]
-        # Only a view has a `query`. The filter can skip a rename of views only if it has a GTID.
-        if gtid and known and all(relation.query for relation in known):
+        # The filter can skip a rename of views only if it has a GTID.
+        if gtid and known and all(relation.is_view for relation in known):
             self.view_renames[gtid] = names
         for old, new in zip(names[::2], names[1::2], strict=True):
             self._rename(old, new, gtid)
 
     def _is_view(self, name: TableName) -> bool:
-        return name in self.relations and self.relations[name].query is not None
+        return name in self.relations and self.relations[name].is_view
 
     def _create(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
         """Apply a CREATE TABLE or SEQUENCE. LIKE copies the parts and the versioning, but no foreign keys."""
@@ -298,7 +302,7 @@ class Dependencies:
     def _remove(self, names: Iterable[TableName], gtid: str) -> None:
         """Take tables and views out of the schema, and remember the transaction that removed each table."""
         for name in names:
-            if (relation := self.relations.pop(name, None)) is not None and relation.query is None:
+            if (relation := self.relations.pop(name, None)) is not None and not relation.is_view:
                 self.removed[name] = gtid
 
     def _take_change(self, changes: _Changes, sql: SqlText, verb: str, gtid: str) -> None:

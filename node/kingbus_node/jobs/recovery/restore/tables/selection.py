@@ -85,8 +85,7 @@ def select_tables(
     With `must_exist`, each pattern has to match a table at the target.
     """
     chosen = AllowedTables(wanted, ignore_case=ignore_case)
-    tables = [name for name, relation in found.relations.items() if relation.query is None and chosen.allows(name)]
-    # Only ``binlogs undo`` turns `must_exist` off.
+    tables = [name for name, relation in found.relations.items() if not relation.is_view and chosen.allows(name)]
     if must_exist:
         _refuse_unmatched(wanted, tables, found, ignore_case=ignore_case)
     # Without foreign_key_checks, a table needs no parent, but nothing cascades either. So the parents are added only if
@@ -145,7 +144,6 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
     for name, gtid in reversed(found.removed.items()):
         if pattern.may_match(name):
             by_position = Message("--until-position with what ", suggest("binlogs search"), " finds")
-            # The GTID is empty if the source had no GTIDs.
             option = shell_words("--before-gtid", gtid) if gtid else by_position
             return OperationError(
                 problem,
@@ -155,7 +153,7 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
             )
     # A warning names a likely mistake in the pattern, such as % for a wildcard.
     hints = TableFilter((text,)).warnings() or ["Check its spelling and letter case. Views are not restored"]
-    return OperationError(f"{problem}. {hints[0]}", Reason.FILTERED)
+    return OperationError(problem, Reason.FILTERED, advice=hints[0])
 
 
 def _including(wanted: ReplayFilter, added: Mapping[TableName, str]) -> ReplayFilter:
@@ -190,9 +188,10 @@ def _add_needed(
         added |= missing
         if len(added) > _MAX_ADDED:
             raise OperationError(
-                f"the replay needs over {_MAX_ADDED:,} other tables. Choose their databases with a wildcard, such as "
-                f"--table {shell_words(TableName(next(iter(missing)).database, None))}",
+                f"the replay needs over {_MAX_ADDED:,} other tables",
                 Reason.FILTERED,
+                advice="Choose their databases with a wildcard, such as --table "
+                f"{shell_words(TableName(next(iter(missing)).database, None))}",
             )
 
 

@@ -40,7 +40,9 @@ class RestoredTables:
         try:
             record: Self | None = decode(cls, json.loads(text)) if text else None
         except (ValueError, TypeError) as error:
-            raise OperationError(f"cannot read {_TABLE} on {session.address}. Use a new server") from error
+            raise OperationError(
+                f"cannot read {_TABLE} on {session.address}", Reason.UNFINISHED, advice="Use a new server"
+            ) from error
         return record
 
     def save(self, session: DbaSession) -> None:
@@ -55,9 +57,9 @@ class RestoredTables:
         drops = "".join(f"; DROP DATABASE {quote_name(name)}" for name in databases)
         remedy = f"or empty this one: SET sql_log_bin = 0, foreign_key_checks = 0{drops}"
         return OperationError(
-            f"{session.address} has only {', '.join(self.patterns)}, from an earlier restore up to {self.target}. Use "
-            f"an empty server, {remedy if databases else 'and a backup'}",
+            f"{session.address} has only {', '.join(self.patterns)}, from an earlier restore up to {self.target}",
             Reason.NOT_EMPTY,
+            advice=f"Use an empty server, {remedy if databases else 'and a backup'}",
         )
 
 

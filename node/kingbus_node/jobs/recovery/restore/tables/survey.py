@@ -52,8 +52,7 @@ def check_filtering(restore: Restore, start: ReplayStart) -> bool:
     ignore_case = ignores_case(metadata)
     if ignore_case is None:
         raise _refusal("the archive does not say how the source treats the letter case of table names")
-    # A start with a position means a replay by binlog file and position, and not by GTID.
-    if start.at is not None and compresses_transactions(metadata):
+    if start.is_by_position and compresses_transactions(metadata):
         raise _refusal("the source compresses its transactions, which can be filtered only with GTIDs")
     return ignore_case
 

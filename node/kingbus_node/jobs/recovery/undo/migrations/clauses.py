@@ -61,6 +61,14 @@ class Clause(NamedTuple):
     declaration: Declaration | None = None
     is_conditional: bool = False  # by IF EXISTS or IF NOT EXISTS, which MariaDB logs even if they skip the clause
 
+    @property
+    def adds(self) -> bool:
+        return not self.old
+
+    @property
+    def drops(self) -> bool:
+        return not self.new
+
 
 @dataclass(slots=True)
 class Alter:
@@ -106,7 +114,7 @@ class AlterParser(Tokens):
         if self._alter.changes_columns:  # a statement that was logged with an error may not have had its whole effect
             _expect(not self._statement.error and not self._statement.sql_mode & _ODD_MODES)
             # If ALTER COLUMN names a column that this statement adds, its declaration may not have its default.
-            _expect(self._new_defaults.isdisjoint(clause.new for clause in self._alter.clauses if not clause.old))
+            _expect(self._new_defaults.isdisjoint(clause.new for clause in self._alter.clauses if clause.adds))
         return self._alter
 
     def _read_option(self) -> bool:

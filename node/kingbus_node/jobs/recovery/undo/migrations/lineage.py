@@ -66,8 +66,7 @@ def _check_conditional_clauses(migrations: Sequence[Migration]) -> None:
     A clause that was skipped shows in the number of columns, unless one of the other kind makes up for it.
     """
     conditional = [clause for _, alter in migrations for clause in alter.clauses if clause.is_conditional]
-    # A clause with an old name drops a column, and one without adds a column.
-    if any(clause.old for clause in conditional) and any(not clause.old for clause in conditional):
+    if any(clause.drops for clause in conditional) and any(clause.adds for clause in conditional):
         raise UncertainError("the binlog does not say what IF EXISTS and IF NOT EXISTS have skipped")
 
 
@@ -83,8 +82,9 @@ def _trace_conversion(lineages: Sequence[Lineage], types: Sequence[DataType], mi
 def _trace_clauses(lineages: list[Lineage], charset: str | None, migration: Migration) -> None:
     """Give the lineages their names from before a migration, and append one for each column that it has dropped."""
     named = _by_old_name(lineages)
-    for old, new, declaration, _ in migration.alter.clauses:
-        if not new:  # the clause drops a column
+    for clause in migration.alter.clauses:
+        old, new, declaration, _ = clause
+        if clause.drops:
             lineages.append(Lineage(old))
             continue
         # The clause gives a column a name that the table did not have afterwards, so some DDL is not in the binlog.

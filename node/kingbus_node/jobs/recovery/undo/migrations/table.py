@@ -216,7 +216,7 @@ class Conversion:
             elif stage.is_text:
                 stage = table.charsets.applied(stage, charset)
             stages.append(stage)
-        if not stages:  # no migration has added or redefined the column
+        if not stages:
             return []
         # The last migration must lead to the present type, or else some DDL is not in the binlog. Two string types may
         # differ, because the server may have chosen a larger one.

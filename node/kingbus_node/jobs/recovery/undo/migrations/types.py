@@ -107,7 +107,7 @@ def read_type(tokens: Tokens, *, escapes: bool) -> DataType:
     `escapes` says that a backslash is an escape character in strings.
     """
     found = _NAMED.get(tokens.advance())
-    if found is None:  # Kingbus does not know this type
+    if found is None:
         raise NotUnderstoodError
     tokens.skip("PRECISION")
     arguments = []

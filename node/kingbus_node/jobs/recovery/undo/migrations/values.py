@@ -95,7 +95,6 @@ def default_value(default: Default, new: DataType) -> bytes | None:
         return converted(None, new, new)
     if default is NoLiteral.IMPLICIT:
         return _implicit_default(new)
-    # The default is an expression, or a constant that could not be read with certainty.
     if default is NoLiteral.COMPUTED:
         raise UncertainError(_NO_CONSTANT)
     if isinstance(default, bytes):  # the default is a hexadecimal or a bit literal

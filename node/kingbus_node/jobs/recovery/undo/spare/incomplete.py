@@ -30,7 +30,6 @@ def find_incomplete(
     Each has the tables that it names and whose rows its events do not have whole. That list is empty if the binlog
     lacks only cascades, which count only `with_cascades`. With `compares_all`, all row events count as incomplete.
     """
-    # `with_cascades` is off if the user has given --accept-cascades.
     cascading_keys = _read_cascading_keys(source, mistake) if with_cascades else []
     columns = cache(partial(_read_columns, source))
     found: dict[OriginalTransaction, Collection[TableName]] = {}
@@ -38,7 +37,6 @@ def find_incomplete(
     for original in reversed(mistake.originals):
         source.tick()
         transaction = original.transaction
-        # A removal is a DROP or a TRUNCATE.
         if with_cascades and transaction.removal is not None:
             has_lost_keys |= transaction.removal.drops
         # A refusal means that the transaction's events are not enough, as for DDL or the statement format. The undo

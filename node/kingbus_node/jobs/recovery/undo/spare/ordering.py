@@ -74,7 +74,7 @@ def ordered_changes(
             for some in _gathered(runs, lambda run: sum(map(len, run.after or ()))):
                 table = some[0].table
                 _enter(db, difference, side, table, [image for run in some for image in run.after or ()])
-        if table is None:  # no row differs
+        if table is None:
             return
         # Without a key, the difference has all copies of a row whose number of copies has changed. Those that are on
         # both sides cancel out.

@@ -132,18 +132,15 @@ class SpareRestore(ABC):
                 # For a dump, `_select` has found the tables before the load. A clone has no CREATE statements, so the
                 # tables can only be found now, from the restored server.
                 if isinstance(plan.dump, StoredClone):
-                    # `plan.start.at` is set if the replay goes by binlog position instead of by GTIDs.
-                    at = plan.start.at and file_position(first.state)
+                    at = file_position(first.state) if plan.start.is_by_position else None
                     start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
                     self._find_tables(last, read_definitions(spare), start)
                 self._log_differences(into, plan, last)
 
-            # A plan without tables restores the whole server.
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
             definers = self._affected.definers if loaded else ()  # a whole server has its own accounts
             with standing_in(spare, definers, {str(name.database) for name in loaded}):
                 notes = into.run(plan, self._serve, self._listen, self._directory, at_target)
-        # The transactions reach tables that --table or --keep-table leaves out.
         if others := list_some(list(map(str, self._affected.left_out()))):
             notes.append(f"The transactions may also have changed {others}. Your options leave those changes out.")
         return notes
@@ -210,7 +207,6 @@ class SpareRestore(ABC):
                 reason = f"has LIMIT or RAND() in statement format, and no key of {name} tells which rows that chose"
                 raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
             comparisons.append(comparison)
-        # The transaction is a DROP or a TRUNCATE.
         if original.transaction.removal is not None:
             self.lost += map(StoredTable.of, read_lost_tables(self._spare, original, tables))
         return comparisons
@@ -237,7 +233,7 @@ class OneByOneRestore(SpareRestore):
         """Compare the tables of one transaction, on a server that is just before it."""
         self._spare.observer.step(f"Find the rows that {original.name} has changed")
         removal = original.transaction.removal
-        # A removal is a DROP or a TRUNCATE. If it names partitions, the table keeps its other rows.
+        # A removal that names partitions leaves the table its other rows.
         is_emptied = removal is not None and not removal.partitions
         # If the last transaction removes all rows, it need not run: the tables themselves are the difference.
         in_place = is_emptied and original is self._originals[-1]

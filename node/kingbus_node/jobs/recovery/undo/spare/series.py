@@ -17,7 +17,7 @@ from kingbus_node.binlog.constants import GTID_EVENTS
 from kingbus_node.binlog.invert import RowRun
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.foreign_keys import read_foreign_keys
@@ -73,10 +73,9 @@ class Series:
             reader.add(next(single_events(chunks)))  # the FORMAT_DESCRIPTION
         for run in log.read_from(self.start, self.committed):
             if isinstance(run, Gap):
-                # A temporary gap, such as a failed download, may be gone at the next attempt.
                 advice = "Run the command again" if run.is_temporary else ""
                 problem = "cannot read the binlogs between the transactions"
-                raise OperationError(problem, cause=run.reason, advice=advice)
+                raise OperationError(problem, Reason.BINLOGS, cause=run.reason, advice=advice)
             with suppress(IncompleteError):  # a gap follows
                 for event in single_events(run.chunks):
                     # A transaction begins. An event that is not bytes is too large for memory, and no GTID event.

@@ -170,20 +170,17 @@ def complete_from_spare(
     """
     server = request.spare
     assert server is not None
-    # The undo sets `compares_all` in a second attempt, if it needs a table's definition before a later migration.
     incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, compares_all=compares_all)
-    # The binlog has all the changes, so the spare server is not needed.
     if not incomplete:
         return
     _check_transactions(source, incomplete)
     selection.follow_cascades(incomplete)
     # With --type, --column or --keep-column, a table may turn out to have no chosen change. It must not cause a refusal
     # then, so the tables are checked only after the restore.
-    if not str(request.choice):
+    if request.choice.is_everything:
         _check_tables(source, log, incomplete)
     if context.dry_run:
         context.observer.note(f"A dry run leaves the source alone, but does its work on {server.address}.")
-    # The login of --spare-defaults-file is tried first, and then the source's.
     logins = [Login.read(server.defaults_file)] if server.defaults_file else []
     logins.append(context.login)
     context = replace(context, observer=_WithoutDryRun(context.observer), archive_name=log.archive.parts[-1].name)
@@ -207,7 +204,6 @@ def _series_obstacle(incomplete: _Incomplete) -> str:
     """Return why the transactions' own events rule a `Series` out, or ''."""
     for original, tables in incomplete.items():
         if original.transaction.refusal is not None:
-            # The transaction is DDL or in statement format, or its rows cannot be used for another reason.
             return str(original.transaction.refusal)
         if tables:
             return f"the binlog lacks old values or the old definition of {min(tables)} for {original.name}"
@@ -219,8 +215,9 @@ def _check_count(incomplete: Collection[OriginalTransaction], obstacle: str) -> 
     if obstacle and len(incomplete) > MAX_COMPARED:
         raise CannotUndoError(
             f"the spare server has to compare {len(incomplete):,} transactions one by one, because {obstacle}. One "
-            f"command does that for at most {MAX_COMPARED}. Undo them in parts, newest first",
+            f"command does that for at most {MAX_COMPARED}",
             Obstacle.TOO_LARGE,
+            advice="Undo them in parts, newest first",
         )
 
 
@@ -281,8 +278,9 @@ def _check_binlog(spare: DbaSession) -> None:
     if status is None or status.filters:  # there is no status if the server writes no binlog
         remedy = "with --log-bin" if status is None else f"without {' and '.join(status.filters)}"
         raise OperationError(
-            f"{spare.address} must log all changes, because the old rows are read from its binlog. Restart it {remedy}",
+            f"{spare.address} must log all changes, because the old rows are read from its binlog",
             Reason.SETTINGS,
+            advice=f"Restart it {remedy}",
         )
 
 
@@ -305,7 +303,9 @@ def _read_record(
     except BinlogError as error:
         run_while_read_only(spare, FORGET_RECORD)
         advice = "Run the command again"
-        raise OperationError(f"cannot read the binlog of {spare.address}", cause=error, advice=advice) from error
+        raise OperationError(
+            f"cannot read the binlog of {spare.address}", Reason.BINLOGS, cause=error, advice=advice
+        ) from error
     for note in record.notes:
         spare.observer.note(Message("From the restore: ", read_message(note)))
 
