@@ -5,11 +5,12 @@ from __future__ import annotations
 from unittest import mock
 
 import pytest
+from support.errors import refused
 from support.jobs.adding_replicas import Shop
 from support.jobs.archives import last_gtid
 from support.jobs.restoring_into import ending_at_the_last_moment, reason, user_tables
 
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.recovery.restore import into
 
 UNLOGGED = "SET sql_log_bin = 0"
@@ -35,7 +36,7 @@ def server(shop, pool):
 
 def assert_refused(shop, server, names, *target, **request):
     before = user_tables(server)
-    with pytest.raises(OperationError, match=f"would delete: {names}. Use"):
+    with refused(Reason.NOT_EMPTY, naming=f": {names}. "):
         shop.restore(server, *target, **request)
     assert user_tables(server) == before
 

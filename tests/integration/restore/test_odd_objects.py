@@ -8,10 +8,11 @@ from unittest import mock
 
 import pytest
 from support.commands import run
+from support.errors import refused
 from support.jobs.adding_replicas import Shop, reason_of
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import ClientProgram, Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -265,9 +266,9 @@ def test_report_of_many_long_refusals_is_bounded(shop):
     ],
 )
 def test_error_that_is_not_about_one_object_stops_the_load(shop, sql):
-    with pytest.raises(OperationError) as raised:
+    with refused(Reason.LOAD):
         load(shop.source, ["-- MySQL dump by Kingbus\n", HEAD, sql, LAST])
-    assert (raised.value.reason, has_last_table(shop.source)) == (Reason.LOAD, False)
+    assert not has_last_table(shop.source)
 
 
 def test_killed_client_stops_the_load(shop):
@@ -276,12 +277,11 @@ def test_killed_client_stops_the_load(shop):
         shop.source.sql(f"KILL {shop.source.value(f'SELECT IS_USED_LOCK({LOAD_LOCK!r})')}")
         yield LAST
 
-    with pytest.raises(OperationError) as raised:
+    with refused(Reason.LOAD):
         load(shop.source, chunks())
-    assert raised.value.reason is Reason.LOAD
 
 
 def test_superseded_load_runs_nothing(shop):
-    with mock.patch.object(DbaSession, "lock"), pytest.raises(OperationError, match="superseded"):
+    with mock.patch.object(DbaSession, "lock"), refused(Reason.LOAD, naming="superseded"):
         load(shop.source, [HEAD])
     assert shop.source.sql("SHOW DATABASES LIKE 'odd'") == []

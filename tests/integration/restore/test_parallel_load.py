@@ -7,6 +7,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+from support.errors import refused
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -222,11 +223,11 @@ def test_errors_name_the_table_or_the_line(shop):
         shop.server.sql(*(f"KILL {holder}" for holder in loaders(shop.server)))
         yield from rest
 
-    with pytest.raises(OperationError, match=r"table shop\.t: ") as raised:
+    with refused(Reason.LOAD, naming="table shop.t: "):
         load(shop.server, chunks())
-    assert (raised.value.reason, loaders(shop.server)) == (Reason.LOAD, [])
+    assert loaders(shop.server) == []
     for connections in (1, 4):
-        with pytest.raises(OperationError, match="at line 13:"):
+        with refused(Reason.LOAD, naming="at line 13:"):
             load(shop.server, one_table(range(3), b"DROP TABLE missing;\n"), connections)
 
 
@@ -273,7 +274,7 @@ def test_interrupted_load_ends_a_statement_that_waits(shop):
             wait_until(lambda: inserting(server), 60, "the second INSERT")
             raise OperationError("interrupted", Reason.INTERRUPTED)
 
-        with pytest.raises(OperationError, match="interrupted"):
+        with refused(Reason.INTERRUPTED):
             load(server, chunks())
         assert loaders(server) == []
     assert ids(server) == [0]

@@ -10,13 +10,14 @@ from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
+from support.errors import refused
 from support.jobs.adding_replicas import Shop, address, contents, supervised
 from support.jobs.archives import last_gtid
 from support.jobs.restoring_into import channels, reason
 from support.testbeds.fixtures import Pool
 
 from kingbus_node.archive.backups import BackupStore
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Server
@@ -112,7 +113,10 @@ def test_dump_is_chosen_where_the_clone_does_not_fit(shop: ClonedShop, server: S
     assert chosen() == shop.clone
     assert chosen(shop.between) == chosen(skip=[shop.between]) == chosen(tables=["shop.log"]) == shop.dump
     assert chosen(source_login=replace(Login.read(shop.login), password=b"wrong")) == shop.dump
-    with mock.patch.object(DbaSession, "can_persist", new=False), pytest.raises(OperationError, match="scheduled"):
+    with (
+        mock.patch.object(DbaSession, "can_persist", new=False),
+        refused(Reason.SETTINGS, naming="--event-scheduler=OFF"),
+    ):
         chosen(backup=shop.clone)
     with mock.patch.object(clone, "_EVENT_MARGIN", 4 * 86_400):
         assert chosen() == shop.dump

@@ -14,6 +14,7 @@ from unittest import mock
 import pymysql
 import pytest
 from support.commands import run
+from support.errors import refused
 from support.jobs.archives import last_gtid
 from support.jobs.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason
 from support.testbeds.fixtures import Pool
@@ -268,11 +269,10 @@ def test_corrupt_backup_gives_way_to_an_older_one(accident: Accident) -> None:
     whole = part.read_bytes()
     part.write_bytes(whole[:-50] + bytes(50))
     try:
-        with pytest.raises(OperationError, match="--backup") as caught:
+        with refused(Reason.BACKUP, naming="--backup"):
             accident.restore(server)
     finally:
         part.write_bytes(whole)
-    assert caught.value.reason is Reason.BACKUP
     accident.restore(server, backup=accident.first)
     assert contents(server) == accident.after
 
@@ -286,7 +286,7 @@ def test_general_tablespace_is_asked_for(pool: Pool, release: str) -> None:
     history.back_up()
     history.source.sql("INSERT INTO shop.t VALUES (1)")
     history.archive()
-    with pytest.raises(OperationError, match="CREATE TABLESPACE"):
+    with refused(Reason.LOAD, naming="CREATE TABLESPACE"):
         history.restore(server)
     server.sql(create)
     history.restore(server)
@@ -364,7 +364,7 @@ def test_file_that_keeps_the_applier_from_starting_is_named(accident: Accident) 
     probe = applier_probe(server)
     probe.touch()
     if server.flavor is Flavor.MYSQL:  # MariaDB is not hindered
-        with pytest.raises(OperationError, match=f"{probe.name}'.*File exists.*Delete it"):
+        with refused(Reason.REPLICATION, naming=[f"{probe.name}'", "File exists", "Delete it"]):
             accident.restore(server, skip=skip)
         probe.unlink()
     accident.restore(server, skip=skip)
@@ -394,9 +394,8 @@ def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) 
 def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident: Accident) -> None:
     server = accident.loaded_server()
     server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.log TO shop.away")
-    with pytest.raises(OperationError, match=r"'shop.log' doesn't exist.*\(error 1146\)") as caught:
+    with refused(Reason.REPLICATION, naming=["'shop.log' doesn't exist", "(error 1146)"]):
         accident.restore(server)
-    assert caught.value.reason is Reason.REPLICATION
     server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.away TO shop.log")
     accident.restore(server)
     assert (contents(server), channels(server)) == (accident.after, [])
@@ -406,9 +405,9 @@ def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident:
 def test_server_that_cannot_connect_back_is_reported(accident: Accident, monkeypatch: pytest.MonkeyPatch) -> None:
     server, closed = accident.loaded_server(), ReservedPort()
     monkeypatch.setattr(Supervisor, "address", ("127.0.0.1", closed.number))
-    with pytest.raises(OperationError, match="--listen") as caught:
+    with refused(Reason.REPLICATION, naming="--listen"):
         accident.restore(server)
-    assert (caught.value.reason, channels(server)) == (Reason.REPLICATION, [])
+    assert channels(server) == []
 
 
 def test_servers_in_use_are_refused(accident: Accident) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import re
 from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
+from support.errors import refused
 from support.jobs.archives import last_gtid
 from support.jobs.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason, user_tables
 from support.testbeds.fixtures import Pool
@@ -168,7 +168,7 @@ def test_refusals_change_nothing(shop: DroppedShop) -> None:
         ("", ["shop.orders"], f"use --before-gtid {shop.drop}"),
         (shop.drop, ["shop.through"], "statement format, and uses the view shop.onto"),
     ):
-        with pytest.raises(OperationError, match=re.escape(message)):
+        with refused(Reason.FILTERED, naming=message):
             shop.restore(server, before, tables=patterns)
     assert reason(shop.restore, server, shop.drop, tables=["shop.orders"], backup="none") is Reason.BACKUP
     assert (server.sql("SHOW DATABASES"), executed_gtids(server)) == state
@@ -205,7 +205,7 @@ def test_interrupted_restore_continues_only_with_the_same_tables(shop: DroppedSh
 def test_dump_file_and_a_skipped_truncate(shop: DroppedShop) -> None:
     server = shop.empty_server()
     options = {"tables": ["shop.sto*", "shop.orders", "other.*"], "skip": [shop.truncate, shop.drop]}
-    with pytest.raises(OperationError, match="interrupted"):
+    with refused(Reason.INTERRUPTED):
         shop.restore(server, backup=str(shop.file), on_progress=interrupt_at("Replaying"), **options)
     shop.restore(server, backup=str(shop.file), **options)
     assert server.sql("SELECT * FROM shop.stock") == [(7, 5), (8, 1)]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 from support.commands import KINGBUS, run
+from support.errors import refused
 from support.jobs.adding_replicas import Shop, address, reason_of
 from support.jobs.archives import last_gtid
 from support.jobs.restoring_into import RELEASES, channels, interrupt_at, reason, user_tables
 
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.serve.supervisor import Supervisor
 
@@ -31,7 +32,7 @@ def test_connection_back_is_tried_before_the_load(shop, pool, monkeypatch):
     server, closed = pool.server(shop.release), ReservedPort()
     for port in (closed.number, shop.source.port):  # nothing answers, or something else does
         monkeypatch.setattr(Supervisor, "address", ("127.0.0.1", port))
-        with pytest.raises(OperationError, match=r"--listen.*firewalls.*SELinux"):
+        with refused(Reason.REPLICATION, naming=["--listen", "firewalls", "SELinux"]):
             shop.restore(server, backup=shop.first)
         assert (user_tables(server), channels(server)) == ({}, [])
 

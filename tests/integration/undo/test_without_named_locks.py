@@ -6,10 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
+from support.errors import refused
 from support.jobs.undo_site import UndoSite
 
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -88,6 +89,5 @@ def test_undo_that_has_lost_its_lock_does_not_commit(site, monkeypatch):
 
 
 def test_server_is_not_filled_without_the_lock_that_nodes_see(site):
-    with closing(DbaSession(*account(site), job=Job.FILL)) as session, pytest.raises(OperationError) as refused:
+    with closing(DbaSession(*account(site), job=Job.FILL)) as session, refused(Reason.IN_USE):
         session.lock()
-    assert refused.value.reason is Reason.IN_USE

@@ -5,13 +5,14 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
+from support.errors import refused
 from support.object_stores.cold_storage import cold as cold
 from unit.restore.histories import archived, gtids_up_to, objects
 
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_start
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
@@ -60,7 +61,7 @@ def test_unreadable_old_file_stops_only_a_replay_that_needs_it(lost, refusal, co
                 (directory / "bucket" / name).unlink()
         for count in (0, 3, 5):
             with restore_of(settings, directory) as restore:
-                with pytest.raises(OperationError, match=refusal):
+                with refused(Reason.POSITION, naming=refusal):
                     check_binlogs(restore, start_after(restore, source, count), "the copy", lambda: None)
                 check_binlogs(restore, start_after(restore, source, 6), "the copy", lambda: None)
 

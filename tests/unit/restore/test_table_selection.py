@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 from click.testing import CliRunner
+from support.errors import refused
 from unit.restore.statements import FUNCTION, TABLES, key, trigger
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.tables import AllowedTables
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.cli import main
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
 
@@ -71,7 +72,7 @@ def test_tables_that_are_added(history, added: str, checks_keys: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("history", "message"),
+    ("history", "named"),
     [
         (
             [
@@ -79,9 +80,9 @@ def test_tables_that_are_added(history, added: str, checks_keys: bool) -> None:
                 "CREATE PACKAGE BODY IF NOT EXISTS p AS FUNCTION f RETURN INT AS BEGIN RETURN 1; END; END",
                 "INSERT INTO a VALUES (p.f())",
             ],
-            "0-1-6 .* may call the stored routine d.p",
+            ["0-1-6", "stored routine d.p"],
         ),
-        ([FUNCTION.format("DELETE FROM t"), "INSERT INTO a VALUES (F())"], "0-1-5 .* may call the stored routine d.f"),
+        ([FUNCTION.format("DELETE FROM t"), "INSERT INTO a VALUES (F())"], ["0-1-5", "stored routine d.f"]),
         (["CREATE PROCEDURE p() DELETE FROM t", trigger("a", "CALL p"), "INSERT INTO a VALUES (1)"], "routine d.p"),
         (["CREATE VIEW v AS SELECT * FROM t", "DELETE FROM v"], "uses the view d.v"),
         (["SELECT `d`.`f`()"], "does not show which tables it changes"),
@@ -91,8 +92,8 @@ def test_tables_that_are_added(history, added: str, checks_keys: bool) -> None:
         (["ALTER TABLE t RENAME _t_old"], "use --before-gtid 0-1-4"),
     ],
 )
-def test_histories_that_are_refused(history, message: str) -> None:
-    with pytest.raises(OperationError, match=message):
+def test_histories_that_are_refused(history, named: str | list[str]) -> None:
+    with refused(Reason.FILTERED, naming=named):
         select(history)
 
 
