@@ -15,6 +15,7 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 from support.commands import KINGBUS, kingbus, run
+from support.errors import refused
 from support.jobs.archives import archive_status, restoring, verify_archive, wait_applied, wait_gtids_archived
 from support.object_stores.object_store import ObjectStore
 from support.servers.backup_accounts import create_backup_account
@@ -25,7 +26,7 @@ from support.workloads.long_query import long_query
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.demo.servers.compare import table_sums
@@ -184,16 +185,16 @@ def test_dump_has_programs_and_accounts(site: Site) -> None:
 @EVERY_RELEASE
 def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
     site.source.sql("CREATE TABLE shop.`odd ``é` (id INT) ENGINE=MyISAM", "CREATE TABLE shop.fresh (id INT)")
-    for statement, reason in {
+    for statement, change in {
         "INSERT INTO shop.`odd ``é` VALUES (1)": "MyISAM table shop.odd `é was written to",
-        "ALTER TABLE shop.fresh ADD note INT": r"was run: ALTER TABLE shop\.fresh\. ",
-        "DROP TABLE shop.fresh": "DROP TABLE .*fresh",
+        "ALTER TABLE shop.fresh ADD note INT": "was run: ALTER TABLE shop.fresh. ",
+        "DROP TABLE shop.fresh": ("DROP TABLE ", "fresh"),
     }.items():
         with site.dump() as dump:
             chunks = dump.chunks(1 << 30)
             next(chunks)  # all of it, so that reading it cannot fail
             site.source.sql(statement)
-            with pytest.raises(OperationError, match=reason):
+            with refused(Reason.COPY, naming=change):
                 next(chunks)
     site.source.sql("DROP TABLE shop.`odd ``é`")  # mariadb-backup cannot quote that name
     with site.dump() as dump:

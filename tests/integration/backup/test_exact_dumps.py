@@ -9,13 +9,14 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
+from support.errors import refused
 from support.servers.backup_accounts import create_backup_account
 from support.testbeds.chain import SOURCE
 from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.fingerprints.compare import compare_with_stored
@@ -330,7 +331,7 @@ def test_special_tables_load(pair: Pair) -> None:
             "CREATE TABLE by_id (v INT, a BIGINT UNSIGNED AS ROW START, b BIGINT UNSIGNED AS ROW END, "
             "PERIOD FOR SYSTEM_TIME (a, b)) WITH SYSTEM VERSIONING"
         )
-        with pytest.raises(OperationError, match=r"shop\.by_id is versioned by transaction id"):
+        with refused(Reason.UNSUPPORTED, naming="shop.by_id"):
             pair.copy_over()
 
 
@@ -391,6 +392,6 @@ def test_dump_with_fewer_rows_than_its_fingerprint_fails(pair: Pair, monkeypatch
         return select(writer)
 
     monkeypatch.setattr(RowWriter, "_select", select_one)
-    with pair.dump() as dump, pytest.raises(OperationError, match=r"has 1 rows of shop\.t, but the server counts 2"):
+    with pair.dump() as dump, refused(Reason.COPY, naming=("1 rows of shop.t,", "counts 2")):
         list(dump.chunks(1 << 20))
     assert dump.fingerprints is None

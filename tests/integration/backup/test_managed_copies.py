@@ -15,6 +15,7 @@ from unittest import mock
 
 import pytest
 from click.testing import CliRunner, Result
+from support.errors import refused
 from support.jobs.adding_replicas import Shop, address, reason_of
 from support.jobs.archives import wait_archived
 from support.servers import providers, semi_sync
@@ -25,7 +26,7 @@ from support.testbeds.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
 from kingbus_node.dbserver import busy_tables
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
@@ -72,8 +73,8 @@ class Site(Shop):
         self.admin = providers.admin_option_file(self.directory)
 
     def endpoint_of(self, server: Server) -> providers.Endpoint:
-        refused = "|".join(filter(None, [self.service.refuses, r"SELECT [^;]*mysql\.`rds_secret`.*"]))
-        endpoint = self.pool.add_proxy(providers.Endpoint(server.port, refused, self.service.variables))
+        refusals = "|".join(filter(None, [self.service.refuses, r"SELECT [^;]*mysql\.`rds_secret`.*"]))
+        endpoint = self.pool.add_proxy(providers.Endpoint(server.port, refusals, self.service.variables))
         if not self.is_mysql:
             endpoint.variables_table = "information_schema.GLOBAL_VARIABLES"
         return endpoint
@@ -302,7 +303,7 @@ def test_commit_that_is_logged_but_not_visible_keeps_the_dump_from_starting(name
         commit = thread.submit(source.sql, VISIT)  # it is in the binlog, and waits for a replica
         try:
             wait_until(lambda: semi_sync.variable(source, "wait_sessions") == "1" or commit.done(), 60, "the commit")
-            with pytest.raises(OperationError, match="kept committing"), taken:
+            with refused(Reason.COPY, naming="kept committing"), taken:
                 pass
         finally:
             source.kill()
@@ -317,13 +318,13 @@ def test_running_ddl_and_prepared_xa_keep_the_dump_from_starting(site: Site, mon
             reader.query(statement)
         altering = thread.submit(source.sql, "/* a tool */ ALTER TABLE shop.sales COMMENT 'new'")
         wait_until(lambda: "metadata lock" in str(source.sql("SHOW PROCESSLIST")), 60, "the DDL to wait")
-        with pytest.raises(OperationError, match="DDL on"), site.dump():
+        with refused(Reason.COPY, naming="DDL on"), site.dump():
             pass
     altering.result()
     with closing(source.connect()) as connection:
         for statement in ("XA START 'x'", VISIT, "XA END 'x'", "XA PREPARE 'x'"):
             connection.query(statement)
-        with pytest.raises(OperationError, match="prepared XA"), site.dump():
+        with refused(Reason.COPY, naming="XA RECOVER"), site.dump():
             pass
         connection.query("XA COMMIT 'x'")
 
@@ -332,13 +333,13 @@ def test_running_ddl_and_prepared_xa_keep_the_dump_from_starting(site: Site, mon
 def test_account_without_reload_is_enough_but_not_one_that_misses_a_database(site: Site) -> None:
     rights = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, REPLICATION CLIENT, XA_RECOVER_ADMIN"
     site.source.sql(UNLOGGED, "CREATE USER reader", f"GRANT {rights} ON *.* TO reader")
-    with pytest.raises(OperationError, match="lacks PROCESS"):
+    with refused(Reason.PRIVILEGES, naming="lacks PROCESS"):
         site.dump(Login("reader"))
     site.source.sql(UNLOGGED, "GRANT PROCESS ON *.* TO reader")
     with busy(site), site.dump(Login("reader")) as taken:
         assert b"Dump completed" in b"".join(taken.chunks(1 << 20))
     site.source.sql(UNLOGGED, "REVOKE SELECT ON shop.* FROM reader")
-    with pytest.raises(OperationError, match="lacks SELECT"):
+    with refused(Reason.PRIVILEGES, naming="lacks SELECT"):
         site.dump(Login("reader"))
 
 

@@ -9,12 +9,13 @@ from contextlib import closing
 from unittest import mock
 
 import pytest
+from support.errors import refused
 from support.servers.backup_accounts import create_backup_account
 from support.testbeds.chain import SOURCE
 from support.testbeds.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.dba.errors import ContentionError, OperationError
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump import readers
 from kingbus_node.dbserver.dialect import Dialect
@@ -148,14 +149,15 @@ def test_doomed_dump_stops_at_once(server: Server, user: str, reason: str, monke
     with dump_of(server, user, 1) as dump:
         dump._fingerprinting.result()
         server.sql(SWAP)
-        with pytest.raises(OperationError, match=reason):
+        with refused(Reason.COPY) as raised:
             next(dump.chunks(1))
+        assert raised.match(reason)
 
 
 def test_table_may_be_truncated_only_once_it_has_been_read(server: Server, monkeypatch) -> None:
     with dump_of(server) as dump:
         server.sql("TRUNCATE shop.cache")
-        with pytest.raises(OperationError, match=r"TRUNCATE shop\.cache"):
+        with refused(Reason.COPY, naming="TRUNCATE shop.cache"):
             read(dump)
     with dump_of(server) as dump:
         dump._fingerprinting.result()
@@ -226,7 +228,7 @@ def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, po
     with dump_of(replica) as dump:
         server.sql("ALTER DATABASE shop COLLATE utf8mb4_bin")
         wait_caught_up(server, replica)
-        with pytest.raises(OperationError, match=r"ALTER DB was run.*_updates is off"):
+        with refused(Reason.COPY, naming=("ALTER DB", "_updates is off")):
             read(dump)
 
 
@@ -304,5 +306,5 @@ def test_ddl_in_a_purged_binlog_fails_the_dump(pool: Pool) -> None:
         server.sql("ALTER DATABASE shop COLLATE utf8mb4_bin", "FLUSH BINARY LOGS")
         purge = "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"
         wait_until(lambda: len(server.sql(purge, "SHOW BINARY LOGS")) == 1, 60, "the purge")
-        with pytest.raises(OperationError, match="ALTER DB was run"):
+        with refused(Reason.COPY, naming="ALTER DB"):
             read(dump)

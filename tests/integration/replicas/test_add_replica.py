@@ -116,7 +116,7 @@ def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(sho
         return reason
 
     assert refusal(*shop.dumping(), at=source) is Reason.IN_USE
-    assert refusal(*shop.dumping(server)) in (Reason.IN_USE, Reason.OTHER)  # itself, on MySQL without GTIDs
+    assert refusal(*shop.dumping(server)) in (Reason.IN_USE, Reason.NO_GTIDS)  # itself, on MySQL without GTIDs
     assert refusal("--backup", "20261215T020000.118Z-5f0c3a") is Reason.BACKUP
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))

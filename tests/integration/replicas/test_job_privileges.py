@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from support.errors import refused
 from support.jobs.adding_replicas import STOCK_MYSQL, Shop, address, reason_of
 from support.testbeds.fixtures import Pool
 
 from kingbus_node.cli import main
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -87,13 +88,13 @@ def test_every_job_sees_a_partial_revoke_and_its_grant_lifts_it(shop: Shop) -> N
     revoke = ("SET sql_log_bin = 0", "GRANT ALL ON *.* TO partial", "REVOKE SELECT ON shop.* FROM partial")
     for job in Job:
         server.sql(*revoke)
-        with pytest.raises(OperationError, match=r"partial lacks SELECT on .* partial revoke on shop\.\*") as refusal:
+        with refused(Reason.PRIVILEGES, naming=("partial lacks SELECT on ", "revoke on shop.*")) as refusal:
             DbaSession(login, at, job=job)
         paste(server, refusal.value)
         with closing(DbaSession(login, at, job=job)) as session:
             assert session.value("SELECT COUNT(*) > 0 FROM shop.orders") == "1"
     server.sql(*revoke)
-    with pytest.raises(OperationError, match="partial lacks SELECT"):
+    with refused(Reason.PRIVILEGES, naming="partial lacks SELECT"):
         Dump(login, at)
     server.sql("SET sql_log_bin = 0", "DROP USER partial", "SET GLOBAL partial_revokes = OFF")
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from unittest import mock
 
-import pytest
+from support.errors import refused
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies import cluster
 from kingbus_node.util.addresses import Address
@@ -22,7 +22,7 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
     # A new leader gets its read lease a moment later. Until then, a command is refused at once.
     wait_until(lambda: client.status().leader and not client.stale, 60, "the node to lead, and to be up to date")
 
-    with mock.patch.object(cluster, "_FIRST_BINLOG_WAIT", 0.5), pytest.raises(OperationError, match="no binlogs"):
+    with mock.patch.object(cluster, "_FIRST_BINLOG_WAIT", 0.5), refused(Reason.CLUSTER, naming="no binlogs"):
         cluster.read_cluster(client)
 
     get, asked = client._get, []

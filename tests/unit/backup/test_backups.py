@@ -15,6 +15,7 @@ import yaml
 from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.errors import refused
 from unit.backup.archives import FILES, PARTS, Archive, flip_byte
 from unit.restore.histories import SOURCE_UUID, gtids_up_to
 
@@ -172,7 +173,7 @@ def test_one_table_is_read_from_only_its_own_parts(make) -> None:
         archive.part(backup_id, number).unlink()
     contents = DumpContents(as_dump(archive.store, backup), lambda: None)
     assert b"".join(contents.only(ObjectName.of_table("shop", "b").__eq__).chunks()) == rows[b"b"]
-    with pytest.raises(OperationError, match="incomplete"):
+    with refused(Reason.BACKUP, naming=f"{backup_id} is incomplete"):
         list(contents.only(ObjectName.of_table("shop", "c").__eq__).chunks())
     archive.store.delete(backup_id)
     assert not list(archive.bucket.rglob(f"{backup_id}*"))
@@ -412,7 +413,7 @@ def test_verification_replays_to_the_next_dump_with_fingerprints(make, tmp_path:
     assert chosen(archive, tmp_path) == (first, second, up_to(5))
     assert chosen(archive, tmp_path, empty) == (empty, first, up_to(2))
     assert chosen(archive, tmp_path, without) == (without, without, up_to(6))
-    with pytest.raises(OperationError, match="does not have"):
+    with refused(Reason.BACKUP, naming=(ahead, "does not have")):
         chosen(archive, tmp_path, ahead)
     lagging = archive.add(4, fingerprints)  # of a replica that is behind the previous backup
     assert chosen(archive, tmp_path) == (first, lagging, up_to(4))

@@ -5,10 +5,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from support.errors import refused
 
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.copies import inputs
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.store.state import LogState
@@ -42,5 +43,5 @@ def test_nodes_directory_is_read_without_files_or_beside_those_of_another_cluste
 
 
 def test_object_store_without_settings_asks_for_config(choose):
-    with pytest.raises(OperationError, match="give --config"):
+    with refused(Reason.BACKUP, naming="--config"):
         choose("s3://backups/shop", None)

@@ -6,8 +6,9 @@ import tracemalloc
 from itertools import chain, repeat
 
 import pytest
+from support.errors import refused
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.fingerprints.model import Kind
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.fill import SqlDump
@@ -76,7 +77,7 @@ def test_cut_dump_is_passed_on_whole():
     ],
 )
 def test_no_table_is_taken_from_a_dump_with_a_statement_that_may_change_it(statement):
-    with pytest.raises(OperationError, match="statement at byte 12 "):
+    with refused(Reason.BACKUP, naming="byte 12 "):
         contents_of(b"USE `shop`;\n" + statement)
 
 

@@ -20,6 +20,8 @@ def test_unfinished_command_is_named_as_the_journal_stores_it(command):
 
 def test_clause_loses_its_full_stop_and_keeps_its_commands():
     status = suggest("status")
-    assert as_clause(OperationError(Message("see ", status, ", or wait."))) == Message("see ", status, ", or wait")
+    assert as_clause(OperationError(Message("see ", status, ", or wait."), Reason.BUSY)) == Message(
+        "see ", status, ", or wait"
+    )
     assert as_clause(Message("see ", status)) == Message("see ", status)
     assert not as_clause("")

@@ -15,16 +15,15 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
     series = ".".join(map(str, version[:2]))
     if session.dialect.series < version[:2]:
         raise OperationError(
-            f"{name} is from version {series}, and cannot be loaded into an older version: use a server that is not "
-            "older",
+            f"{name} is from version {series}, and cannot be loaded into an older version",
             reason,
+            advice="use a server that is not older",
         )
-    # The dump is from a MySQL before 8.0, and the server runs 8.0 or later.
     if not session.dialect.can_use_system_tables(version):
         raise OperationError(
-            f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "
-            "MySQL 5.7 server, and upgrade it afterwards",
+            f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}",
             reason,
+            advice="Use a MySQL 5.7 server, and upgrade it afterwards",
         )
 
 

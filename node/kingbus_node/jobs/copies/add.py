@@ -92,7 +92,6 @@ def backup_or_source(
     could not be promoted while it is being copied. But a standby promotes none, and spares its source if it can.
     `last_resort` names a donor in place of the source.
     """
-    # The user has given none of --from, --backup and --archive.
     if not (fill.donor or fill.backup or fill.archive):
         try:
             check(fill)

@@ -31,16 +31,13 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     try:
         found = catalog.entries(max(1, catalog.bisect(is_later, 1, last) - 1))
     except (ObjectError, ColdObjectError):
-        # The object is damaged, cannot be decrypted, or is in cold storage.
         return
-    # The archive has no object with that entry.
     if found is None:
         return
     obj, data = found
     file_id = LogState.from_json(obj.snapshot).file_id
     # An object can have 100,000 entries. Those before the first bytes that look like the GTID need no decoding.
     start = data.find(struct.pack("<QI", gtid.sequence, gtid.domain))
-    # The object does not have the transaction.
     if start < 0:
         return
     for at, header in headers_in(data):

@@ -54,38 +54,43 @@ def check_account(session: DbaSession, cluster: ClusterView, account: Replicatio
     """
     if not cluster.nodes:
         raise OperationError(
-            "the nodes do not know the addresses at which replicas can reach them. Give --node, or set serve.advertise"
+            "the nodes do not know the addresses at which replicas can reach them",
+            Reason.CONFIGURATION,
+            advice="Give --node, or set serve.advertise",
         )
     if account.user in cluster.filtered_users:
         raise OperationError(
             f"{account.user} has a table filter, so {session.address} would get a copy of the hidden tables that then "
-            "goes out of date. Give a --user without a filter, or see docs/reference/filters.md#a-filtered-replica",
+            "goes out of date",
             Reason.FILTERED,
+            advice="Give a --user without a filter, or see docs/reference/filters.md#a-filtered-replica",
         )
     if len(account.password.encode()) > (limit := session.dialect.max_channel_password):
         raise OperationError(
-            f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "
-            "one",
+            f"{session.address} cannot replicate with a password of over {limit} bytes",
             Reason.PRIVILEGES,
+            advice=f"Give {account.user} a shorter one",
         )
     if not session.has_tls:
         lacks = f"{session.address} lacks TLS 1.2"
         if account.ca:
-            raise OperationError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
+            raise OperationError(
+                f"{lacks}, so it cannot verify the nodes", Reason.SETTINGS, advice="Leave out --node-ca"
+            )
         session.observer.note(f"{lacks}, so it will replicate without encryption.")
-    why_not_tried = _try_account(cluster, account)
-    if why_not_tried is not None:
-        session.observer.note(Message(f"The account {account.user} cannot be checked in advance: ", why_not_tried, "."))
+    _try_account(session, cluster, account)
 
 
-def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | None:
-    """Log in to the first node that answers, and raise OperationError unless the account may replicate from it.
+def _try_account(session: DbaSession, cluster: ClusterView, account: ReplicationAccount) -> None:
+    """Log in to the first node that answers, and raise OperationError unless the account may replicate from it."""
 
-    Return None if it may, or else why this machine could not try it.
-    """
+    def note_not_tried(why: Text) -> None:
+        session.observer.note(Message(f"The account {account.user} cannot be checked in advance: ", why, "."))
+
     # --node-ca names a file on the replica's host, and this command may run on another.
     if account.ca and not Path(account.ca).is_file():
-        return f"this machine lacks {account.ca}"
+        note_not_tried(f"this machine lacks {account.ca}")
+        return
     tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
     login = Login(account.user, account.password.encode(), tls, origin="check --user and --password-file")
     last_failure = Message()
@@ -94,7 +99,6 @@ def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | No
             with contextlib.closing(login.connect(node)) as connection:
                 granted = read_grants(connection).global_privileges
         except Refused as error:
-            # The node has answered, and has rejected the login.
             raise OperationError(Message(error), Reason.PRIVILEGES) from error
         except Disconnected as error:
             # This machine cannot reach that node, though the replica may.
@@ -102,12 +106,12 @@ def _try_account(cluster: ClusterView, account: ReplicationAccount) -> Text | No
             continue
         if "REPLICATION SLAVE" not in granted:
             raise OperationError(
-                f"{account.user} may not replicate from the cluster, because it lacks REPLICATION SLAVE there. "
-                "Name another user with --user",
+                f"{account.user} may not replicate from the cluster, because it lacks REPLICATION SLAVE there",
                 Reason.PRIVILEGES,
+                advice="Name another user with --user",
             )
-        return None
-    return last_failure
+        return
+    note_not_tried(last_failure)
 
 
 def replicates_from(session: DbaSession, cluster: ClusterView) -> bool:
@@ -242,15 +246,15 @@ def _await_cluster(session: DbaSession, cluster: ClusterView) -> float:
         cluster.refresh()
         await_position(session, cluster.goal(read_position(session)))
         lag = time.monotonic() - started
-        # The server has caught up, or the last round has hardly reduced its lag.
         if lag <= _CURRENT or lag > _GAINING * previous:
             break
         previous = lag
     if errant := cluster.errant_gtids(session, read_position(session)):
         raise OperationError(
-            f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
-            "away, and fill it again",
+            f"{session.address} has the errant transactions {errant}",
             Reason.POSITION,
+            cause="a client has written to it",
+            advice="Keep all clients away, and fill it again",
         )
     return lag if lag > _CURRENT else 0.0
 
@@ -269,9 +273,11 @@ class _CatchUp(Follower):
         if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
             cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
             raise OperationError(
-                f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, firewalls and "
-                "SELinux, or name an address that it can reach with --node, and run this again",
+                f"{self._session.address} cannot connect to the cluster",
                 Reason.REPLICATION,
+                cause=cause,
+                advice="Check the account, firewalls and SELinux, or name an address that it can reach with --node, "
+                "and run this again",
             )
 
     def _report(self, status: ChannelStatus, position: Position) -> None:
@@ -280,6 +286,5 @@ class _CatchUp(Follower):
             file, offset = status.applied
             self._session.observer.progress(f"Catching up, in {file}", offset, 0)
         elif self._total:
-            # The total is 0 if the server had every transaction from the start.
             done = self._total - self._goal.count_beyond(position)
             self._session.observer.progress("Catching up", done, self._total, "transactions")

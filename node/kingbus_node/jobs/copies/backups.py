@@ -217,7 +217,7 @@ class _BackupSearch(Generic[_Start]):
         if self._why_older:
             self._session.observer.note_once(self._why_older)
             return choice
-        if self._clone_login is None:  # the caller takes only dumps
+        if self._clone_login is None:
             return choice
         clone = _faster_clone(self._catalog, self._store, ids, choice.backup)
         if clone is None:
@@ -347,7 +347,6 @@ def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Lo
     except ColdObjectError as error:
         raise ColdBackupError(backup.id, error) from error
     except ObjectError as error:
-        # The clone's first part is damaged, or has the format of a later release.
         raise _UnfitCloneError(f"backup {backup.id} cannot be used", Reason.BACKUP, cause=error) from error
     if obstacle:
         raise _UnfitCloneError(f"backup {backup.id} cannot be cloned", Reason.SETTINGS, cause=obstacle)

@@ -15,7 +15,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
-from kingbus_node.dbserver.dba.errors import ContentionError
+from kingbus_node.dbserver.dba.errors import ContentionError, Reason
 from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.grants import Grants
@@ -34,9 +34,12 @@ _FOR_TABLE: Final = "Waiting for table"  # a metadata lock, a flush or a table-l
 _ADVICE: Final = "Try again when that statement has finished, or allow a longer wait with --max-blocking-time"
 
 
-def _gave_way(copy: str, blocked: str, seconds: float, advice: str = _ADVICE) -> ContentionError:
-    """Return the error for a `copy`, such as "the dump of db1", that was stopped for the sake of another session."""
-    return ContentionError(f"{copy} was stopped, because it blocked {blocked} for more than {seconds:g} s. {advice}")
+def _gave_way(
+    work: str, blocked: str, seconds: float, advice: str = _ADVICE, reason: Reason = Reason.COPY
+) -> ContentionError:
+    """Return the error for `work`, such as "the dump of db1", that was stopped for the sake of another session."""
+    summary = f"{work} was stopped, because it blocked {blocked} for more than {seconds:g} s"
+    return ContentionError(summary, reason, advice=advice)
 
 
 def _describe(session: ServerSession) -> str:
@@ -132,7 +135,6 @@ class DumpGuard(Background):
         pause = _INTERVAL
         while not self._stopping.wait(pause):
             pause = _INTERVAL
-            # The dump holds no table at the moment, so it cannot block anybody.
             if not any(held.current or held.kept for held in self._sessions):
                 self._since = {}
                 continue
@@ -195,7 +197,7 @@ class ComparisonGuard(DumpGuard):
         advice = "Try again when that statement has finished"
         if is_kept:
             advice += f". With {server.dialect.skip_binlog_privilege}, a comparison locks only the table that it reads"
-        return _gave_way(f"the comparison on {self._address}", blocked, limit, advice)
+        return _gave_way(f"the comparison on {self._address}", blocked, limit, advice, Reason.NOT_COMPARED)
 
 
 def _kill(server: Queries, sessions: Iterable[ServerSession]) -> None:

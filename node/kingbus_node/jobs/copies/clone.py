@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from kingbus_node.archive.backups import Backup, BackupStore
@@ -63,6 +64,13 @@ _UNSUPERVISED_WAIT: Final = 20.0  # for a container's restart policy, which the 
 _EVENT_MARGIN: Final = 86_400.0  # seconds that a clone is assumed to take at most
 _POLL_INTERVAL: Final = 0.2
 _RESTART_POLL_INTERVAL: Final = 0.05
+
+
+class _Restart(Enum):
+    """The ways in which a recipient comes back after a clone."""
+
+    BY_ITSELF = auto()  # under a supervisor that MySQL knows of, such as mysqld_safe
+    FROM_OUTSIDE = auto()  # it only shuts down
 
 
 class CloneFailedError(OperationError):
@@ -136,7 +144,7 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[Te
         )
     yield from _restart_obstacles(profile, recipient)
     if risk := install_risk(recipient, CLONE):
-        yield risk
+        yield risk.message
 
 
 def _restart_obstacles(profile: DonorProfile, recipient: DbaSession) -> Iterator[str]:
@@ -216,20 +224,19 @@ def clone(
     try:
         if isinstance(donor, StoredClone):
             mark = journal.mark_restart(command, note or donor.name)
-            restarts_by_itself = _copy_stored(donor, recipient, mark, listen)
+            restart = _copy_stored(donor, recipient, mark, listen)
         else:
             mark = journal.mark_restart(command)
-            restarts_by_itself = _copy_live(donor, recipient, mark, max_blocking_time)
+            restart = _copy_live(donor, recipient, mark, max_blocking_time)
     except (QueryError, Refused) as error:
         # The recipient or a running donor has failed a statement, such as CLONE INSTANCE itself.
         name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
         raise CloneFailedError(f"{recipient.address} cannot clone {name}", Reason.LOAD, cause=error) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
-    # MySQL restarts itself only under a supervisor that it knows of, such as mysqld_safe.
-    if not restarts_by_itself:
+    if restart is _Restart.FROM_OUTSIDE:
         recipient.observer.note(f"{recipient.address} shuts down. Start it, unless Kubernetes or systemd does.")
-    seconds = _RESTART_WAIT if restarts_by_itself or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
+    seconds = _RESTART_WAIT if restart is _Restart.BY_ITSELF or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
     recipient.after_changes(lambda: _await_restart(donor.login, recipient, seconds))
 
 
@@ -262,8 +269,8 @@ def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) ->
         report.kept_accounts = list(map(str, kept))
 
 
-def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], max_blocking_time: float) -> bool:
-    """Clone a running server, and return whether the recipient restarts by itself. `mark` is from `mark_restart`."""
+def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], max_blocking_time: float) -> _Restart:
+    """Clone a running server. `mark` is from `mark_restart`."""
     donor.take_on(Job.CLONE)
     install_plugin(donor, CLONE)
     install_plugin(recipient, CLONE)
@@ -274,10 +281,10 @@ def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], ma
     return _copy(recipient, donor.address, login.user, password, login.tls.mode, guard)
 
 
-def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str], listen: Address | None) -> bool:
-    """Clone a backup, with this process as the donor, and return whether the recipient restarts by itself."""
+def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str], listen: Address | None) -> _Restart:
+    """Clone a backup, with this process as the donor."""
 
-    def play() -> bool:
+    def play() -> _Restart:
         with CloneDonor(stored.store, stored.backup, listen, recipient.connection.local_host) as donor:
             _try_connection(recipient, donor)
             _prepare(recipient, mark)
@@ -288,10 +295,10 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
                 donor.check()
                 raise
 
-    def show() -> bool:
+    def show() -> _Restart:
         _prepare(recipient, mark)
         recipient.observer.note(f"Here the server runs CLONE INSTANCE, and this command sends it backup {stored.name}.")
-        return True
+        return _Restart.BY_ITSELF
 
     install_plugin(recipient, CLONE)
     originals = {name: value for name, value in recipient.variables().items() if name in _FOR_PLAYBACK}
@@ -301,7 +308,6 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
     except BaseException as error:
         with contextlib.suppress(ServerError):  # after a success, the restart does this
             change(recipient, originals)
-        # A part of the backup is damaged. Missing or wrong encryption keys are no damage.
         if isinstance(error, ObjectError) and not isinstance(error, KeysError):
             raise damaged_backup(error) from error
         raise
@@ -344,24 +350,24 @@ def _prepare(recipient: DbaSession, mark: Sequence[str]) -> None:
 
 def _copy(
     recipient: DbaSession, donor: Address, user: str, password: str, tls_mode: str, guard: CloneGuard | None = None
-) -> bool:
-    """Run the clone, and return whether the recipient restarts by itself."""
+) -> _Restart:
+    """Run the clone, or in a dry run, show its statements."""
     tls = {"preferred": "", "disabled": " REQUIRE NO SSL"}.get(tls_mode, " REQUIRE SSL")
     statement = (
         f"CLONE INSTANCE FROM {quote(user)}@{quote(donor.host)}:{donor.port} "
         f"IDENTIFIED BY {quote(recipient.secret(password))}{tls}"
     )
 
-    def show() -> bool:
+    def show() -> _Restart:
         recipient.run(statement)
-        return True
+        return _Restart.BY_ITSELF
 
     recipient.run(f"SET GLOBAL clone_valid_donor_list = {quote(str(donor))}")
     return recipient.perform(lambda: _run_clone(recipient, statement, guard), show)
 
 
-def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) -> bool:
-    """Run CLONE INSTANCE, show its progress, and return whether the recipient restarts by itself.
+def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) -> _Restart:
+    """Run CLONE INSTANCE, and show its progress.
 
     It runs on a connection of its own, which the next run can end if this process is killed.
     """
@@ -373,7 +379,6 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
             while not wait([copy], _POLL_INTERVAL).done:
                 recipient.tick()
                 done, total, copies_pages = (int(number or 0) for number in recipient.query(_PROGRESS)[0])
-                # Only the clone of a running server has a guard. A backup's blocks nobody.
                 if guard is not None:
                     with contextlib.suppress(ServerError):  # the clone itself reports a lost donor
                         guard.check(copies_pages=bool(copies_pages))
@@ -391,8 +396,8 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
         except QueryError as error:
             if error.code != _ER_NO_SUPERVISOR:
                 raise
-            return False
-    return True
+            return _Restart.FROM_OUTSIDE
+    return _Restart.BY_ITSELF
 
 
 def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
@@ -405,7 +410,6 @@ def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
         try:
             recipient.reconnect(login)
         except Disconnected:
-            # The server is not up yet.
             continue
         except (Refused, OperationError) as error:
             # The server is up, but the copied accounts refuse the login, or lack a privilege.
@@ -419,7 +423,7 @@ def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
         recipient.lock()
         return
     raise OperationError(
-        f"{recipient.address} has the copy, but has not restarted within {seconds:.0f} s. Start it, and run the same "
-        "command again to finish",
+        f"{recipient.address} has the copy, but has not restarted within {seconds:.0f} s",
         Reason.INTERRUPTED,
+        advice="Start it, and run the same command again to finish",
     )

@@ -158,7 +158,6 @@ class CloneDonor:
             except Exception as error:  # noqa: BLE001 - `check` raises it
                 # Keep only the first error. If the recipient has failed first, it reports the cause itself.
                 if not (self._failure or self._recipient_error):
-                    # A command that this donor does not accept or cannot parse becomes an error for the user.
                     is_refusal = isinstance(error, errors.MalformedError)
                     self._failure = OperationError(str(error), Reason.LOAD) if is_refusal else error
                 end = clone.error_answer(str(error))

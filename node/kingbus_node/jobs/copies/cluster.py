@@ -63,7 +63,7 @@ class ClusterView:
     def client(self) -> AdminClient:
         """The admin API. Raises OperationError in the leader's automatic rewind, which has none."""
         if self.api is None:
-            raise OperationError("Kingbus never fills a server by itself")
+            raise OperationError("Kingbus never fills a server by itself", Reason.UNSUPPORTED)
         return self.api
 
     @property
@@ -246,9 +246,8 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises OperationError and AdminError."""
     for _ in polling(_FIRST_BINLOG_WAIT, _POLL_INTERVAL):
         status = client.status()
-        # The node that has answered says that its view may be out of date.
         if client.stale:
-            raise OperationError(client.stale, advice="Try again, or name another node with --admin")
+            raise OperationError(client.stale, Reason.CLUSTER, advice="Try again, or name another node with --admin")
         serving = client.serving()
         state = log_state(serving)
         # It is None until the cluster has read its first binlog from the source.
@@ -269,7 +268,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         # The cluster is not going to connect to its source, so waiting would not help.
         if status.source.state in ("refused", "stopped"):
             break
-    raise OperationError("the cluster has no binlogs yet", advice=Message("see ", suggest("status")))
+    raise OperationError("the cluster has no binlogs yet", Reason.CLUSTER, advice=Message("see ", suggest("status")))
 
 
 def _managed_servers(client: AdminClient, status: Status) -> list[str]:

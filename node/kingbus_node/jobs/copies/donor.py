@@ -23,6 +23,7 @@ from kingbus_node.jobs.copies.history import History, check_history, describe_un
 from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
+from kingbus_node.jobs.copies.sql_dump import PendingGtids
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import shell_words, suggest
 
@@ -40,9 +41,9 @@ def check_donor(
     earlier = cluster.state  # from before the donor's position is read; later steps refresh the cluster's
     if donor.dialect.flavor is not cluster.flavor:
         raise OperationError(
-            f"{name} runs {donor.dialect.flavor}, but the source runs {cluster.flavor}. Name another server with "
-            "--from",
+            f"{name} runs {donor.dialect.flavor}, but the source runs {cluster.flavor}",
             Reason.SETTINGS,
+            advice="Name another server with --from",
         )
     check_series(recipient, f"a copy of {name}", donor.dialect.version, Reason.SETTINGS)
     check_copyable(donor, name, by_position=earlier.metadata.by_position)
@@ -50,9 +51,9 @@ def check_donor(
     identity = read_identity(donor)
     if identity.name == read_identity(recipient).name:
         raise OperationError(
-            f"{name} and {recipient.address} are one server, or have the same server_uuid (server_id on MariaDB). "
-            "Check both addresses",
+            f"{name} and {recipient.address} are one server, or have the same server_uuid (server_id on MariaDB)",
             Reason.IN_USE,
+            advice="Check both addresses",
         )
     _refuse_doubtful_data(donor, cluster)
     gtids = read_data_position(donor)
@@ -62,14 +63,14 @@ def check_donor(
         anchor = read_anchor(donor.login, name, read_binlog_end(donor), earlier)
         return gtids, _await_anchor(donor, cluster, anchor)
     if cluster.executed and not gtids:
-        raise OperationError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
+        raise OperationError(f"{name} has none of the cluster's transactions", Reason.POSITION, advice="Check --from")
     is_source = identity.name == cluster.source_identity.name
     if not (gtids or is_source or replicates_from(donor, cluster)):
         # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
         raise OperationError(
-            f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data. Use --from "
-            f"{shell_words(cluster.source)}",
+            f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data",
             Reason.POSITION,
+            advice=f"Use --from {shell_words(cluster.source)}",
         )
     check_gtids(donor, cluster, gtids)
     return gtids, None
@@ -78,13 +79,11 @@ def check_donor(
 def _refuse_doubtful_data(donor: DbaSession, cluster: ClusterView) -> None:
     """Raise OperationError for a donor that may lack rows, whatever its GTIDs say."""
     name = donor.address
-    # A restore, a fill or a rewind has begun to change the donor, and has not finished.
     if command := unfinished_command(donor):
         raise unfinished_error(command, name, advice="Use another server")
     if filtered := cluster.find_filtered(donor):
         raise OperationError(Message(f"{name} ", filtered.describe("Use another server")), Reason.FILTERED)
     cluster.refuse_doubted_source(donor)
-    # The cluster has recorded a reason to distrust its rows, such as a crash or a skipped transaction.
     if doubt := cluster.find_doubt(donor):
         cause = Message("it ", doubt.describe(name, cluster.source))
         raise OperationError(f"{name} must not be copied", Reason.DIFFERS, cause=cause)
@@ -95,14 +94,16 @@ def check_gtids(server: DbaSession, cluster: ClusterView, gtids: ExecutedSet) ->
     name = server.address
     if beyond := cluster.errant_gtids(server, gtids):
         raise OperationError(
-            f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
-            "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
+            f"{name} has {beyond}, which the cluster lacks",
             Reason.POSITION,
+            cause="these are errant transactions, or it belongs to another cluster",
+            advice="Use another server, or if this is the source, wait until the cluster has caught up",
         )
     if not cluster.can_continue(gtids):
         raise OperationError(
-            f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
+            f"{name} is so far behind that the cluster has purged the binlogs that it lacks",
             Reason.POSITION,
+            advice="Use another server",
         )
     history = check_history(cluster.binlogs.read_from_gtid, cluster.state, server.login, name)
     # Only on MariaDB can the history stay unproven. A server without GTIDs has nothing to prove.
@@ -146,8 +147,7 @@ class StreamedDump:
         )
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
-        self.gtids: ExecutedSet | str = "<GTIDs of the dump>"
-        """Those of the dump once it has ended; before that, as in a dry run, a placeholder."""
+        self.gtids: ExecutedSet | PendingGtids = PendingGtids()
         now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
         self.sql = SqlDump(
             name=str(donor.address),

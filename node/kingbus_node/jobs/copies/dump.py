@@ -16,7 +16,7 @@ import contextlib
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from enum import StrEnum
+from enum import Enum
 from functools import partial
 from typing import Final, Self
 
@@ -86,18 +86,22 @@ _TOO_MANY: Final = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LI
 _CLOSE_WAIT: Final = 1.0  # seconds for which a server may still count a connection that we have closed
 
 
-class _Obstacle(StrEnum):
-    """The reasons why a snapshot has no position, which may pass. The values follow the server's address."""
+class _Obstacle(Enum):
+    """The reasons why a snapshot has no position, which may pass."""
 
     XA = (
-        "has a prepared XA transaction, whose rows would be missing from the dump. Commit it or roll it back (see XA "
-        "RECOVER), and try again"
+        "has a prepared XA transaction, whose rows would be missing from the dump",
+        "Commit it or roll it back (see XA RECOVER), and try again",
     )
-    LOCK_IGNORED = "kept committing in spite of FLUSH TABLES WITH READ LOCK. Stop its replication, and try again"
+    LOCK_IGNORED = ("kept committing in spite of FLUSH TABLES WITH READ LOCK", "Stop its replication, and try again")
     BUSY = (
-        "refuses the global read lock, and kept committing in spite of table locks. Try again at a quieter time, or "
-        "with GTIDs, use a replica whose replication is stopped"
+        "refuses the global read lock, and kept committing in spite of table locks",
+        "Try again at a quieter time, or with GTIDs, use a replica whose replication is stopped",
     )
+
+    def error(self, server: Address) -> ContentionError:
+        predicate, advice = self.value
+        return ContentionError(f"{server} {predicate}", Reason.COPY, advice=advice)
 
 
 class Dump:
@@ -163,7 +167,6 @@ class Dump:
 
     def __enter__(self) -> Self:
         obstacle = self._open_with_most_connections()
-        # The server refuses the global read lock, and read locks on its tables have not made its writes pause.
         if obstacle is _Obstacle.BUSY and self._write_locks_may_help:
             self._write_locks = True
             self.warnings = []
@@ -173,7 +176,7 @@ class Dump:
                 "a deadlock error. To avoid that, run this command at a quieter time"
             )
         if obstacle is not None:
-            raise ContentionError(f"{self._address} {obstacle}")
+            raise obstacle.error(self._address)
         return self
 
     def _open_with_most_connections(self) -> _Obstacle | None:
@@ -276,7 +279,9 @@ class Dump:
             if written != expected:
                 raise OperationError(
                     f"the dump of {self._address} has {written} rows of {database}.{table}, but the server counts "
-                    f"{expected} in the same snapshot. Run CHECK TABLE on it, and try again with --connections 1"
+                    f"{expected} in the same snapshot",
+                    Reason.COPY,
+                    advice="Run CHECK TABLE on it, and try again with --connections 1",
                 )
 
     def _collect_warnings(self, script: DumpScript) -> None:
@@ -341,10 +346,12 @@ class Dump:
                 self._watch.finished = finished
                 return
         if change := self._watch.find_change(connect, finished, is_last=is_last):
-            advice = "" if self._by_position else ", or use a replica whose replication is stopped"
+            alternative = "" if self._by_position else ", or use a replica whose replication is stopped"
             raise ContentionError(
                 f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
-                f"because meanwhile {change}. Try again while that does not happen{advice}"
+                f"because meanwhile {change}",
+                Reason.COPY,
+                advice=f"Try again while that does not happen{alternative}",
             )
 
     def _read_position(self, connection: ServerConnection) -> FilePosition | None:
@@ -404,7 +411,9 @@ class Dump:
                 return False
             raise ContentionError(
                 f"a long statement or a lock on {use} kept the dump of {self._address} from starting for "
-                f"{_FLUSHABLE_WAIT:g} s. Try again when it has ended (see SHOW PROCESSLIST), or use a replica"
+                f"{_FLUSHABLE_WAIT:g} s",
+                Reason.COPY,
+                advice="Try again when it has ended (see SHOW PROCESSLIST), or use a replica",
             )
         try:
             connection.query("FLUSH LOCAL TABLES WITH READ LOCK")
@@ -416,8 +425,9 @@ class Dump:
                 raise
             harm = ", and others may be unable to use its tables until it ends" if waits_for_readers else ""
             raise ContentionError(
-                f"a long statement on {self._address} kept the dump from starting for {self._lock_wait} s{harm}. Wait "
-                "for it or KILL it (see SHOW PROCESSLIST) and try again, or use a replica"
+                f"a long statement on {self._address} kept the dump from starting for {self._lock_wait} s{harm}",
+                Reason.COPY,
+                advice="Wait for it or KILL it (see SHOW PROCESSLIST) and try again, or use a replica",
             ) from error
         return True
 
@@ -432,8 +442,9 @@ class Dump:
         # DDL is counted when it starts, so the check at the end of the dump would miss one that is running already.
         if sessions := read_ddl_sessions(connection):
             raise ContentionError(
-                f"DDL on {self._address}, in connection {sessions[0]}, kept the dump from starting. Try again when it "
-                "has ended (see SHOW PROCESSLIST)"
+                f"DDL on {self._address}, in connection {sessions[0]}, kept the dump from starting",
+                Reason.COPY,
+                advice="Try again when it has ended (see SHOW PROCESSLIST)",
             )
         tables = BusyTables(connection, self._connect, write_locks=self._write_locks)
         obstacle = None
@@ -454,9 +465,10 @@ class Dump:
         if missing := self._grants.missing(needed):
             raise OperationError(
                 f"{self._login.user} may not take the global read lock on {self._address}, and lacks "
-                f"{', '.join(missing)} to do without it. Use another account, or as an administrator run on the "
-                f"source: {self._grants.statement(self._grants.missing([*needed, 'LOCK TABLES']))};",
+                f"{', '.join(missing)} to do without it",
                 Reason.PRIVILEGES,
+                advice="Use another account, or as an administrator run on the source: "
+                f"{self._grants.statement(self._grants.missing([*needed, 'LOCK TABLES']))};",
             )
 
     def _take_snapshots(self, connection: ServerConnection, *, is_locked: bool, list_names: bool) -> _Obstacle | None:

@@ -36,9 +36,9 @@ class DumpContents:
         if (offset := self._outline.unread_at) is not None:
             raise OperationError(
                 f"cannot take single tables from {dump.name}, because its statement at byte {offset} is not in the "
-                "format that mysqldump and mariadb-dump write with --all-databases. Restore all of it, or use "
-                "another backup",
+                "format that mysqldump and mariadb-dump write with --all-databases",
                 Reason.BACKUP,
+                advice="Restore all of it, or use another backup",
             )
 
     def definitions(self) -> Iterator[Statement]:
@@ -118,7 +118,9 @@ class DumpContents:
                 if at >= offset + len(data):  # the rows are in a later chunk
                     offset, data = next(parts, (-1, b""))
                     if offset < 0:
-                        raise OperationError(f"{dump.name} ends too early. Run the command again", Reason.BACKUP)
+                        raise OperationError(
+                            f"{dump.name} ends too early", Reason.BACKUP, advice="Run the command again"
+                        )
                 rows = data[at - offset : entry.end - offset]
                 at += len(rows)
                 yield rows  # even if empty: the load keeps its connections alive between chunks

@@ -26,7 +26,6 @@ def spoils_dump(statement: Statement, names: ObjectNames, finished: Container[Ta
     try:
         return any(_spoils(ChangeParser(text, statement), names, finished) for text in statement.readings)
     except (NotUnderstoodError, RecursionError):
-        # The parser cannot tell which objects the statement names, or the statement is nested too deeply.
         return True
 
 

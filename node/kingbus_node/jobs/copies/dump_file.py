@@ -57,12 +57,23 @@ class DumpFile:
         """Read the whole file, calling `tick` often. Raises OperationError unless it is complete and has its GTIDs."""
         head, tail, size, seen = _scan(path, tick)
         if not _END.search(tail[-200:]):
-            raise _refusal(path, "is cut short, or is not an SQL dump: it lacks a dump's last line. Use another backup")
+            raise OperationError(
+                f"{path} is cut short, or is not an SQL dump",
+                Reason.BACKUP,
+                cause="it lacks a dump's last line",
+                advice="Use another backup",
+            )
         found = _POSITIONS[flavor].search(head) or _POSITIONS[flavor].search(tail)
         if found is None:
-            raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
+            raise OperationError(
+                f"{path} records no {flavor} GTIDs",
+                Reason.BACKUP,
+                advice=f"Use a dump that was taken with {_OPTIONS[flavor]}",
+            )
         if _STARTS_REPLICATION.search(tail):
-            raise _refusal(path, "starts replication from another server. Remove its START statement")
+            raise OperationError(
+                f"{path} starts replication from another server", Reason.BACKUP, advice="Remove its START statement"
+            )
         try:
             gtids = executed_from_json(flavor, found[1].decode(errors="replace"))
         except BinlogError as error:
@@ -84,7 +95,9 @@ class DumpFile:
             size += len(chunk)
             yield chunk
         if size != self.size:
-            raise _refusal(self.path, "changed while it was being loaded. Run the command again")
+            raise OperationError(
+                f"{self.path} changed while it was being loaded", Reason.BACKUP, advice="Run the command again"
+            )
 
 
 class _Scan(NamedTuple):
@@ -149,7 +162,3 @@ def _read(path: Path) -> Iterator[bytes]:
             yield from iter(lambda: file.read(_CHUNK), b"")
     except (OSError, EOFError, zlib.error, zstd.ZstdError) as error:
         raise OperationError(f"{path} cannot be read to its end", Reason.BACKUP, cause=error) from error
-
-
-def _refusal(path: Path, problem: str) -> OperationError:
-    return OperationError(f"{path} {problem}", Reason.BACKUP)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
@@ -35,16 +35,19 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
     refuse_if_marked(server, address)  # it is drained, half loaded, not compared, or known to differ
     if server.dialect.has_gtid_mode and not by_position and (mode := read_variable(server, "gtid_mode")) != "ON":
         raise OperationError(
-            f"{address} has gtid_mode={mode}, so a copy of it has no GTID position to replicate from. Use another "
-            "server"
+            f"{address} has gtid_mode={mode}, so a copy of it has no GTID position to replicate from",
+            Reason.NO_GTIDS,
+            advice="Use another server",
         )
     if filters := sorted({name for channel in read_channels(server) for name in channel.filters}):
         advice = "Use another server"
         if filters == ["Ignore_Server_Ids"]:  # often left over from circular replication
             advice += ", or if it has never ignored a change, give its channel IGNORE_SERVER_IDS = ()"
         raise OperationError(
-            f"{address} has replication filters ({', '.join(f'Replicate_{name}' for name in filters)}), so it may lack "
-            f"changes that its GTIDs claim. {advice}"
+            f"{address} has replication filters ({', '.join(f'Replicate_{name}' for name in filters)}), so it may "
+            "lack changes that its GTIDs claim",
+            Reason.FILTERED,
+            advice=advice,
         )
 
 

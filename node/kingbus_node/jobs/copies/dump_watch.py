@@ -148,7 +148,6 @@ class DumpWatch:
                             return change
             except (ServerError, BinlogError) as error:
                 problem = str(error) or problem
-                # Only a lost connection is worth another try.
                 if not isinstance(error, Disconnected):
                     break
                 if not is_last:  # a later check reads the same part again

@@ -37,11 +37,11 @@ from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.proof import compare_load, conclude, leave_unproven
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.skipped import FORGET_SKIPPED
+from kingbus_node.jobs.copies.sql_dump import PendingGtids
 from kingbus_node.jobs.copies.sql_dump import SqlDump as SqlDump
 from kingbus_node.jobs.copies.whole_tables import drop_all_but, find_whole_tables
 from kingbus_node.util.problems import Message
 
-_FAILED: Final = "The load has failed."  # stored among a report's remarks, where it is the sign of a failed load
 _SUPER_READ_ONLY: Final = "super_read_only"  # changed first and changed back last: it blocks writes to the journal
 
 
@@ -60,6 +60,13 @@ class _RecordedLoad(Enum):
     PARTIAL = auto()  # it has emptied the server, and has loaded a part of the dump at most
     WHOLE = auto()  # it has loaded the whole dump, and has not compared the result
     DIFFERS = auto()  # it has loaded the whole dump, and the comparison has found differences
+
+
+class _NoFingerprints(Enum):
+    """The reasons why a load cannot be compared with its dump."""
+
+    ABSENT = auto()  # as in a user's file, or in a streamed dump that has not ended
+    DAMAGED = auto()  # and the user has given --accept-differences
 
 
 @dataclass(slots=True)
@@ -124,7 +131,7 @@ def replace_data(
     session: DbaSession,
     client: ClientProgram,
     dump: SqlDump,
-    gtids: Callable[[], ExecutedSet | str],
+    gtids: Callable[[], ExecutedSet | PendingGtids],
     record: FillJournal,
     *,
     connections: int = 0,
@@ -150,7 +157,7 @@ def replace_data(
     :param lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
     """
     report = FillReport.read(session)
-    expected, why_unreadable = _read_fingerprints(dump, accept_differences=accept_differences)
+    expected = _read_fingerprints(dump, accept_differences=accept_differences)
     if has_whole_load(session, dump, accept_differences=accept_differences):
         _keep_earlier_load(session, report)
     else:
@@ -164,16 +171,14 @@ def replace_data(
         report.gtids = str(gtids())
         report.position = str(position() or "")
         session.run(report.statement())
-        if expected is None and not why_unreadable:  # a streamed dump has its fingerprints only now
-            expected = dump.fingerprints()
+        if expected is _NoFingerprints.ABSENT:  # a streamed dump has its fingerprints only now
+            expected = _read_fingerprints(dump, accept_differences=False)
     # A restore sets this if it loads only some tables, or a dump file that has only a part of its server.
     if lacks_data:
         set_mark(session, Mark.DIFFERS)
     # The only other state here is ACCEPTED: an earlier run has compared this load, and has found differences.
     if report.proof is Proof.LOADED:
-        _prove_load(
-            session, dump, report, expected, why_unreadable, only or everything, accept_differences=accept_differences
-        )
+        _prove_load(session, dump, report, expected, only or everything, accept_differences=accept_differences)
     reset_gtids(session, report.gtids)  # only now: until here, the server must not look like a whole copy
     record.phase = Phase.LOADED
     session.run(report.statement(), record.statement())
@@ -191,8 +196,7 @@ def has_whole_load(session: DbaSession, dump: SqlDump, *, accept_differences: bo
     """Return whether `replace_data` keeps what an earlier run has loaded. Raises OperationError and ServerError."""
     match _read_recorded_load(session, dump):
         case _RecordedLoad.WHOLE:  # only a comparison can tell that nothing has changed it since
-            fingerprints, _ = _read_fingerprints(dump, accept_differences=accept_differences)
-            return fingerprints is not None
+            return isinstance(_read_fingerprints(dump, accept_differences=accept_differences), Fingerprints)
         case _RecordedLoad.DIFFERS:
             return accept_differences
         case _RecordedLoad.NONE | _RecordedLoad.PARTIAL:
@@ -213,7 +217,7 @@ def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
     report = FillReport.read(session)
     is_loaded = report.proof is Proof.LOADED or (report.proof is Proof.DIFFERS and accept_differences)
     # A load that has failed, unlike one that was interrupted, would probably fail again with the same dump.
-    is_interrupted = _is_partial(report) and _FAILED not in report.remarks
+    is_interrupted = _is_partial(report) and not report.has_load_failed
     return report.origin if is_loaded or is_interrupted else ""
 
 
@@ -250,21 +254,16 @@ def _prove_load(
     session: DbaSession,
     dump: SqlDump,
     report: FillReport,
-    expected: Fingerprints | None,
-    why_unreadable: str,
+    expected: Fingerprints | _NoFingerprints,
     scope: Scope,
     *,
     accept_differences: bool,
 ) -> None:
-    """Compare the server with the dump's `expected` fingerprints, and put the result into `report`.
-
-    `expected` is None for a dump that has none, such as a user's file. It is also None if they are damaged and the user
-    has given --accept-differences. Only then is there a `why_unreadable`, and the server is marked as not compared.
-    """
+    """Compare the server with the dump's `expected` fingerprints, and put the result into `report`."""
     report.proof = Proof.NOT_COMPARED
-    if why_unreadable:
-        leave_unproven(session, report, why_unreadable)
-    elif expected is not None:
+    if expected is _NoFingerprints.DAMAGED:
+        leave_unproven(session, report, f"the fingerprints of {dump.name} cannot be read")
+    elif isinstance(expected, Fingerprints):
         session.observer.step(f"Compare {session.address} with {dump.name}")
         session.after_changes(
             lambda: compare_load(session, report, expected, accept_differences=accept_differences, scope=scope)
@@ -275,11 +274,11 @@ def _prove_load(
 
 
 def _split_off_loaded_tables(
-    session: DbaSession, dump: SqlDump, expected: Fingerprints | None, only: Scope | None
+    session: DbaSession, dump: SqlDump, expected: Fingerprints | _NoFingerprints, only: Scope | None
 ) -> tuple[Collection[ObjectName], SqlDump]:
     """Return the tables that an interrupted load has completed, and the dump of all else."""
     # Without fingerprints, nothing can show that a table is complete.
-    if expected is None or not has_partial_load(session, dump):
+    if isinstance(expected, _NoFingerprints) or not has_partial_load(session, dump):
         return (), dump
     expected = expected.within(only or everything)
     try:
@@ -315,21 +314,19 @@ def _noting_failure(session: DbaSession, dump: SqlDump) -> Iterator[None]:
             session.observer.check_interrupt()  # Ctrl-C makes the client fail too
             with contextlib.suppress(ServerError):  # and so does the loss of the server
                 if has_partial_load(session, dump):
-                    session.run(FillReport(origin=dump.name, remarks=[_FAILED]).statement())
+                    session.run(FillReport(origin=dump.name, has_load_failed=True).statement())
         raise
 
 
-def _read_fingerprints(dump: SqlDump, *, accept_differences: bool) -> tuple[Fingerprints | None, str]:
-    """Return the dump's fingerprints, or None if it has none, and ''.
-
-    If they are damaged, raise OperationError, or with `accept_differences`, return None and the reason.
-    """
+def _read_fingerprints(dump: SqlDump, *, accept_differences: bool) -> Fingerprints | _NoFingerprints:
+    """Return the dump's fingerprints. Raises OperationError if they are damaged, unless `accept_differences`."""
     try:
-        return dump.fingerprints(), ""
+        fingerprints = dump.fingerprints()
     except OperationError as error:
         if not accept_differences or error.reason is not Reason.BACKUP:
             raise
-        return None, f"the fingerprints of {dump.name} cannot be read"
+        return _NoFingerprints.DAMAGED
+    return _NoFingerprints.ABSENT if fingerprints is None else fingerprints
 
 
 def _load(

@@ -79,7 +79,6 @@ class Follower(ABC):
                 return
             if status is None or _has_stopped(status, receiver_ends=receiver_ends):
                 raise self._failure(status, position)
-            # The channel has received or applied something, or a restore is known to be waiting for its archive.
             if (status.received, position) != last_seen or self._is_sender_waiting():
                 last_change = time.monotonic()
                 last_seen = (status.received, position)
@@ -102,7 +101,7 @@ class Follower(ABC):
     def _observe(self, goal: Position) -> tuple[ChannelStatus | None, Position]:
         """Return the channel's status, and the server's position in the form of `goal`."""
         status = self._channel.status()  # before the GTIDs: it may stop at `goal`
-        if not isinstance(goal, FilePosition):  # the goal is a set of GTIDs
+        if not isinstance(goal, FilePosition):
             return status, read_position(self._session)
         if status is None:
             return None, FilePosition("", 0)
@@ -141,9 +140,12 @@ class Follower(ABC):
                 error = self._channel.worker_error() or error
         # A channel that has stopped or vanished without an error was stopped by a statement.
         cause = f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"
-        stopped = f"replication on {self._session.address} stopped at {str(position) or 'the start'}: {cause}"
-        sentences = filter(None, (stopped, self._sender_error(), self._advice(code)))
-        return OperationError(Message.join(". ", sentences), Reason.REPLICATION)
+        return OperationError(
+            f"replication on {self._session.address} stopped at {str(position) or 'the start'}",
+            Reason.REPLICATION,
+            cause=Message.join(". ", filter(None, (cause, self._sender_error()))),
+            advice=self._advice(code) or "",
+        )
 
 
 def _poll_interval(waited: float) -> float:

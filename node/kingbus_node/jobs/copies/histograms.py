@@ -59,5 +59,7 @@ class Histograms:
         # This session writes no binlog, so a new GTID is from a client that wrote while read_only was off.
         if read_position(session) != before:
             raise OperationError(
-                f"a client has written to {session.address}. Keep all clients away, and run this again", Reason.IN_USE
+                f"a client has written to {session.address}",
+                Reason.IN_USE,
+                advice="Keep all clients away, and run this again",
             )

@@ -60,7 +60,6 @@ def check_history(read_log: ReadLog, state: LogState, login: Login, address: Add
     The caller compares the GTIDs themselves. Raises ServerError.
     """
     log = state.executed
-    # The log is MySQL's, whose GTIDs are proof enough.
     if not isinstance(log, MariadbState):
         return History.PROVEN
     with closing(login.connect(address)) as connection:
@@ -155,6 +154,8 @@ def _matches_log(address: Address, sample: dict[MariadbGtid, Outline], read_log:
 
 def _other_history(address: Address, evidence: str) -> OperationError:
     return OperationError(
-        f"{address} {evidence}: it belongs to another cluster, or its binlog was reset. Check the address",
+        f"{address} {evidence}",
         Reason.POSITION,
+        cause="it belongs to another cluster, or its binlog was reset",
+        advice="Check the address",
     )

@@ -28,7 +28,9 @@ def find_account(files: ClusterFiles, user: str | None, password_file: Path | No
         return read_account(user, password_file, ca)
     if (password := plaintext_password(users, user)) is None:
         raise OperationError(
-            f"{files.shown(users)} has no password of {user} in clear text. Give --user and --password-file"
+            f"{files.shown(users)} has no password of {user} in clear text",
+            Reason.REQUEST,
+            advice="Give --user and --password-file",
         )
     return ReplicationAccount(user, password, ca)
 
@@ -38,7 +40,9 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
     try:
         return ReplicationAccount(user, text_files.read_password(password_file).decode(), ca)
     except (OSError, UnicodeError) as error:
-        raise OperationError(f"--password-file {password_file}: expected a text file", cause=error) from error
+        raise OperationError(
+            f"--password-file {password_file}: expected a text file", Reason.FILE, cause=error
+        ) from error
 
 
 def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
@@ -57,7 +61,6 @@ def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOp
     url = context.client.archive().url
     own = context.cluster.archive_config()
     is_directory = url is not None and url.startswith("file://")
-    # `own` is the archive's configuration in the cluster's files on this machine, if there are any.
     if own is not None and own.archive.url is not None:
         # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
         prefers_nodes_directory = is_directory and own.archive.url != url
@@ -65,9 +68,13 @@ def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOp
             return own.archive
     instead = f"copy a running server, as with --from {shell_words(cluster.source)}"
     if url is None:
-        raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
+        raise OperationError(
+            "the cluster has no archive, and so no backups", Reason.BACKUP, advice=f"Instead, {instead}"
+        )
     if not is_directory:  # only the configuration has a store's endpoint and credentials
         raise OperationError(
-            f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
+            f"to read the backups in {url}, give --config with a node's configuration file",
+            Reason.BACKUP,
+            advice=f"Or {instead}",
         )
     return ArchiveSettings(url=url)

@@ -97,8 +97,9 @@ def refuse_foreign(session: DbaSession, foreign: Collection[TableName]) -> None:
     if foreign:
         raise OperationError(
             f"{session.address} has data that Kingbus did not load, and that this command would delete: "
-            f"{list_some(list(map(str, foreign)))}. Use an empty server, or drop that data yourself if nobody needs it",
+            f"{list_some(list(map(str, foreign)))}",
             Reason.NOT_EMPTY,
+            advice="Use an empty server, or drop that data yourself if nobody needs it",
         )
 
 

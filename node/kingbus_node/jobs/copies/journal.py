@@ -213,4 +213,4 @@ def _read(session: DbaSession) -> dict[str, Any] | None:
 
 
 def _unreadable(session: DbaSession) -> OperationError:
-    return OperationError(f"cannot read {_TABLE} on {session.address}. Use a new server", Reason.UNFINISHED)
+    return OperationError(f"cannot read {_TABLE} on {session.address}", Reason.UNFINISHED, advice="Use a new server")

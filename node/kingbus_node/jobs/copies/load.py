@@ -93,7 +93,7 @@ def load_dump(
     try:
         with reusing_buffers(_BUFFERS), running_client(session, client, check, refusals) as program:
             program.run(DumpPiece(PieceKind.SETTING, f"{_preamble(session, LOAD_LOCK, taken)};\n".encode()))
-            if len(locks) == 1:  # --connections 1
+            if len(locks) == 1:
                 for piece in pieces():
                     program.run(piece)
                 program.finish()

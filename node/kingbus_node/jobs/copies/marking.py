@@ -71,10 +71,12 @@ def describe_mark(server: Queries, mark: Mark) -> str:
 
 def refuse_if_marked(server: Queries, address: Address) -> None:
     """Raise OperationError for a server that must not be copied, because it has a mark or is drained."""
-    # ``source drain`` has prepared the server for a shutdown.
     if read_drained(server):
-        text = f"{address} is drained, and may stop at any moment. Use another server, or restart it first"
-        raise OperationError(text, Reason.IN_USE)
+        raise OperationError(
+            f"{address} is drained, and may stop at any moment",
+            Reason.IN_USE,
+            advice="Use another server, or restart it first",
+        )
     if marks := read_marks(server):
         removal = "; ".join(["SET sql_log_bin = 0", *(f"DROP DATABASE {mark}" for mark in marks), journal.DROP])
         summary = f"{address} {describe_mark(server, marks[0])}, so it must not be copied"

@@ -47,11 +47,13 @@ def is_being_attached(session: DbaSession) -> bool:
     return record is not None and record.keeps_data and not is_empty(session)
 
 
-def not_empty_error(session: DbaSession, cluster: ClusterView, problem: str) -> OperationError:
+def not_empty_error(session: DbaSession, cluster: ClusterView, problem: str, remedy: str = "") -> OperationError:
     """Return the refusal of a server that has data. `problem` is a clause that follows "has data, in shop,"."""
     name = session.address
     databases = ", ".join(list_databases(session)[:3])
     advice = Message("Otherwise use an empty server, or for a former source, ", suggest("source rejoin", name))
+    if remedy:
+        advice = Message(remedy, ". ", advice)
     if cluster.has_failover:
         advice = Message(advice, ". To make it a candidate and delete that data, run ", replace_command(name))
     return OperationError(f"{name} has data, in {databases}, {problem}", Reason.NOT_EMPTY, advice=advice)
@@ -66,7 +68,9 @@ def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | 
     # A copy has a new identity, and its channel has yet to connect. So only the channel's user tells.
     if cluster.find_filtered(session) or any(one.user in cluster.filtered_users for one in channels):
         raise OperationError(
-            f"{name} has the data of a filtered replica, so it lacks rows. Copy another server", Reason.FILTERED
+            f"{name} has the data of a filtered replica, so it lacks rows",
+            Reason.FILTERED,
+            advice="Copy another server",
         )
     check_copyable(session, name, by_position=False)
     refuse_if_skipped(session, name, cluster.state)
@@ -88,8 +92,8 @@ def _position_in_cluster(session: DbaSession, cluster: ClusterView, given: str |
         remedy = "After mariadb-backup, give --gtid-position"
     else:
         remedy = "After XtraBackup, set gtid_purged to"
-    problem = f"but none of this cluster's transactions. {remedy} the GTIDs in the backup's *_binlog_info file"
-    raise not_empty_error(session, cluster, problem)
+    remedy += " the GTIDs in the backup's *_binlog_info file"
+    raise not_empty_error(session, cluster, "but none of this cluster's transactions", remedy)
 
 
 def _refuse_if_running(session: DbaSession, channels: Sequence[ChannelStatus]) -> None:
@@ -98,12 +102,15 @@ def _refuse_if_running(session: DbaSession, channels: Sequence[ChannelStatus]) -
     if running := next((one for one in channels if one.receiving or one.applying), None):
         stop = f"STOP {session.dialect.all_channels}"
         raise OperationError(
-            f"{name} is a live replica of {running.address}. If it is only a copy of one, run {stop} on it",
+            f"{name} is a live replica of {running.address}",
             Reason.IN_USE,
+            advice=f"If it is only a copy of one, run {stop} on it",
         )
     if users := read_application_users(session):
         raise OperationError(
-            f"{name} is in use by {', '.join(users)}. Check the address, or disconnect those clients", Reason.IN_USE
+            f"{name} is in use by {', '.join(users)}",
+            Reason.IN_USE,
+            advice="Check the address, or disconnect those clients",
         )
 
 
@@ -118,7 +125,11 @@ def _may_delete(channel: ChannelStatus, cluster: ClusterView, history: History) 
 def _given_position(session: DbaSession, given: str) -> ExecutedSet:
     """Parse the value of ``--gtid-position``, and refuse it if the server's own GTIDs contradict it."""
     if not session.dialect.has_separate_position:
-        raise OperationError("--gtid-position is for MariaDB. A copy of MySQL has its own GTIDs", Reason.POSITION)
+        raise OperationError(
+            "--gtid-position is for MariaDB. A copy of MySQL has its own GTIDs",
+            Reason.POSITION,
+            advice="Leave out that option",
+        )
     try:
         position = MariadbState.parse(given)
     except BinlogError as error:
@@ -128,7 +139,8 @@ def _given_position(session: DbaSession, given: str) -> ExecutedSet:
     own = read_data_position(session)
     if not has_reached(position, own) or (read_gtids(session).executed and not has_reached(own, position)):
         raise OperationError(
-            f"{session.address} is at {own}, and not at {position}. Check the address, or leave out --gtid-position",
+            f"{session.address} is at {own}, and not at {position}",
             Reason.POSITION,
+            advice="Check the address, or leave out --gtid-position",
         )
     return position

@@ -73,8 +73,9 @@ def install_lock(session: DbaSession) -> Iterator[None]:
     # The result is None on a server that forbids named locks, and then the command does without.
     if get_lock(session, INSTALL_LOCK, _LOCK_WAIT) is False:
         raise OperationError(
-            f"another Kingbus command is installing a plugin on {session.address}. Try again when it has finished",
+            f"another Kingbus command is installing a plugin on {session.address}",
             Reason.BUSY,
+            advice="Try again when it has finished",
         )
     try:
         yield

@@ -18,7 +18,7 @@ from kingbus_node.jobs.copies.plugin_settings import (
     install_without_settings,
     restore_settings,
 )
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.suggestions import suggest
 
 
@@ -46,22 +46,23 @@ def loaded_plugins(session: DbaSession) -> set[str]:
     return {str(name) for (name,) in session.query(query)}
 
 
-def install_risk(session: DbaSession, plugin: Plugin) -> Text:
-    """Return why a plugin that the server lacks cannot be installed safely, and what to do instead; or ''."""
+def install_risk(session: DbaSession, plugin: Plugin) -> Problem | None:
+    """Return why a plugin that the server lacks cannot be installed safely, and what to do instead."""
     if plugin.name in loaded_plugins(session):
-        return ""
+        return None
     obstacle = find_obstacle(session, [plugin.variable_prefix])
     if not obstacle:
-        return ""
-    text = (
+        return None
+    summary = (
         f"{session.address} could hang if a client connects while it installs the plugin {plugin.name}, because "
-        f'{obstacle}. Add the line "plugin-load-add = {plugin.library}" to [mysqld] in its my.cnf, and restart it'
+        f"{obstacle}"
     )
+    advice = Message(f'Add the line "plugin-load-add = {plugin.library}" to [mysqld] in its my.cnf, and restart it')
     # ``source install-plugin`` knows only the clone and semi-sync plugins.
-    if plugin not in _ARGUMENTS:
-        return text
-    command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
-    return Message(text, ". To take the risk instead, run ", command)
+    if plugin in _ARGUMENTS:
+        command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
+        advice = Message(advice, ". To take the risk instead, run ", command)
+    return Problem(Reason.PLUGIN, summary, advice=advice)
 
 
 def install_plugin(session: DbaSession, plugin: Plugin, *, accepts_risk: bool = False) -> None:
@@ -75,10 +76,9 @@ def install_plugin(session: DbaSession, plugin: Plugin, *, accepts_risk: bool = 
         if not risk:
             install_without_settings(session, statements, [plugin.variable_prefix])
         elif accepts_risk:
-            # The user has given --accept-hang-risk to ``source install-plugin``.
             run_while_read_only(session, *statements)
         else:
-            raise OperationError(risk, Reason.PLUGIN)
+            raise OperationError(risk.summary, Reason.PLUGIN, advice=risk.advice)
 
 
 def install_or_register(session: DbaSession, plugin: Plugin) -> None:

@@ -58,6 +58,7 @@ def compare_load(
         if not accept_differences:
             raise OperationError(
                 f"cannot compare {session.address} with {report.origin}",
+                Reason.NOT_COMPARED,
                 cause=error,
                 advice="Run this again, or add --accept-differences to go on without a comparison",
             ) from error

@@ -121,7 +121,6 @@ def own_manifests(survey: ColdSurvey, ids: Iterable[str]) -> Iterator[Backup]:
         try:
             backup = store.get(backup_id)
         except (NoObjectError, ObjectError, ColdObjectError):
-            # The manifest was pruned meanwhile, is damaged, or is in cold storage.
             continue
         # The store may also have the backups of other archives.
         if any(part.name == backup.archive for part in catalog.parts):

@@ -84,6 +84,7 @@ from kingbus_node.jobs.copies.replica_plan import (
 from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
+from kingbus_node.jobs.copies.sql_dump import PendingGtids
 from kingbus_node.jobs.copies.standby import accept_same_functions, record_fill, warn_about_plugin
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
@@ -319,9 +320,9 @@ class NewReplica:
         session = self._session
         if not session.after_changes(lambda: has_reached(read_position(session), plan.gtids), assumed=True):
             raise OperationError(
-                f"{session.address} has restarted without the data of {plan.donor.address}. See its error log, and "
-                "check that the address means the same server on its host",
+                f"{session.address} has restarted without the data of {plan.donor.address}",
                 Reason.LOAD,
+                advice="See its error log, and check that the address means the same server on its host",
             )
 
     def _plan_stored_dump_instead(
@@ -417,12 +418,14 @@ class NewReplica:
         # The load may have been that of an earlier run, whose position only the report knows.
         dump.at = self._session.after_changes(lambda: FilePosition.match(report.position), dump.at)
 
-    def _replace_data(self, plan: DumpPlan, dump: SqlDump, dump_gtids: Callable[[], ExecutedSet | str]) -> FillReport:
+    def _replace_data(
+        self, plan: DumpPlan, dump: SqlDump, dump_gtids: Callable[[], ExecutedSet | PendingGtids]
+    ) -> FillReport:
         """Load and compare a dump. `dump_gtids` is called after the load, since a streamed dump has none before."""
 
-        def server_gtids() -> ExecutedSet | str:
+        def server_gtids() -> ExecutedSet | PendingGtids:
             gtids = dump_gtids()
-            if isinstance(gtids, str):  # the placeholder of a dry run
+            if isinstance(gtids, PendingGtids):
                 return gtids
             return with_abandoned(gtids, self._cluster.state)
 
@@ -474,7 +477,6 @@ class NewReplica:
     def _forget_filtered(self) -> None:
         """Tell the cluster if a server that lacked rows has got a full copy. Call it before that replicates again."""
         filtered = self._cluster.find_filtered(self._session)
-        # The cluster's log lists the server as filtered, from before it got this copy.
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(filtered.replica))
@@ -524,7 +526,7 @@ class NewReplica:
             problem = "has not stopped at one position"
         if at is None:
             raise OperationError(
-                f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
+                f"{session.address} {problem}", Reason.POSITION, advice="Run this again, to copy the data once more"
             )
         return at
 

@@ -92,7 +92,6 @@ class ReplicaBackups:
         try:
             read_before_deleting(session, self._context.observer, copy, earlier, accept_differences=accepts)
         except OperationError as error:
-            # An ObjectError is the cause if a part of the backup, or its fingerprints, are damaged.
             if not isinstance(error.__cause__, ObjectError):
                 raise
             advice = (

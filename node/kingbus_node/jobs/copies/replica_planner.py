@@ -103,10 +103,9 @@ class _Planner:
         self._check_server(variables, state)
         if state is _ServerState.PHYSICAL_COPY:
             return self._plan_physical_copy(earlier)
-        # That option describes a physical copy, and this server is going to be filled.
         if self._options.gtid_position is not None:
             raise OperationError(
-                f"{session.address} has no data of its own. Leave out --gtid-position", Reason.POSITION
+                f"{session.address} has no data of its own", Reason.POSITION, advice="Leave out --gtid-position"
             )
 
         if earlier is None:
@@ -122,7 +121,7 @@ class _Planner:
         # An interrupted run has chosen the server_id already, a rebuild keeps it, and an early check ignores it.
         if state is _ServerState.NEW:
             server_id = choose_server_id(session, variables, self._cluster)
-        if self._options.donor is None:  # there is no --from
+        if self._options.donor is None:
             return self._plan_from_backup(server_id, earlier)
         return self._plan_from_donor(self._options.donor, server_id, earlier)
 
@@ -168,7 +167,7 @@ class _Planner:
         if cluster.is_standby:
             check_external_source(session, cluster)
         if not session.dialect.can_be_provisioned:
-            raise OperationError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
+            raise OperationError(f"{name} is older than MySQL 5.7", Reason.SETTINGS, advice="Use a newer server")
         refuse_source(session, variables, cluster)
         allowed = Use.FENCED  # a candidate starts fenced
         if state is not _ServerState.NEW:
@@ -179,9 +178,9 @@ class _Planner:
         check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
         if filters := configured_filters(session, variables):
             raise OperationError(
-                f"{name} has the replication filters {', '.join(filters)}, so a part of its copy would go out of date. "
-                "Remove them until this command has finished",
+                f"{name} has the replication filters {', '.join(filters)}, so a part of its copy would go out of date",
                 Reason.SETTINGS,
+                advice="Remove them until this command has finished",
             )
 
     # A physical copy
@@ -190,11 +189,11 @@ class _Planner:
         """Return the plan for a server whose data the user has put there."""
         session = self._session
         cluster = self._cluster
-        if cluster.by_position:  # the source has no GTIDs
+        if cluster.by_position:
             raise not_empty_error(session, cluster, "but only a copy of a source with GTIDs can be attached")
         if self._options.chooses_copy:
             remedy = "To attach it with that data, leave out --from, --backup, --archive and --method"
-            raise not_empty_error(session, cluster, f"so nothing is copied into it. {remedy}")
+            raise not_empty_error(session, cluster, "so nothing is copied into it", remedy)
         plan: KeepPhysicalCopy | ContinueWithCopy
         # An interrupted run has checked and prepared this copy, and may have started its replication.
         if earlier is not None and earlier.phase is Phase.REPLAYING:
@@ -212,8 +211,8 @@ class _Planner:
         variables = session.variables()
         if cluster.was_source(read_identity(session)):
             name = session.dialect.identity_variable
-            problem = f"and a former source's {name}. If it is a copy of that server, give it another {name}"
-            raise not_empty_error(session, cluster, problem)
+            remedy = f"If it is a copy of that server, give it another {name}"
+            raise not_empty_error(session, cluster, f"and a former source's {name}", remedy)
         refuse_taken_uuid(session, variables, cluster)
         gtids = check_physical_copy(session, cluster, self._options.gtid_position)
         server_id = choose_server_id(session, variables, cluster)
@@ -232,7 +231,6 @@ class _Planner:
         # The copy is incomplete or unproven. The new plan's load may still keep its finished tables.
         if earlier.phase is Phase.LOADING:
             return False
-        # The earlier run has found that the copy differs from its original, so the data is copied again.
         if not self._options.accept_differences and FillReport.read(session).proof is Proof.DIFFERS:
             return False
         # The copy is of a source without GTIDs. Its exact position is lost, or the source has turned GTIDs on since.
@@ -344,8 +342,8 @@ class _Planner:
             return CloneServer(record, gtids, donor)
         if method != "clone":
             with contextlib.suppress(OperationError):  # a dump is not possible either, so report the risk
-                return plan_dump(risk)
-        raise OperationError(risk, Reason.PLUGIN)
+                return plan_dump(risk.message)
+        raise OperationError(risk.summary, Reason.PLUGIN, advice=risk.advice)
 
     def _log_in_to_donor(self, address: Address) -> DbaSession:
         endpoint = ServerLogins(self._context, self._cluster, self._session.login, self._options).endpoint(address)

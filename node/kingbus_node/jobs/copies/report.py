@@ -5,7 +5,7 @@ continue the comparison, and can report it.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 from typing import Final, Self
 
@@ -22,6 +22,8 @@ from kingbus_node.util.stored_messages import read_message
 MAX_DIFFERENCES: Final = 100
 """The number of differences that a report keeps. The server's mark lists all tables."""
 _SHOWN: Final = 10
+_STORED_FAILURE: Final = "The load has failed."
+"""Stored as a remark in place of `has_load_failed`, because earlier releases refuse a report with an unknown field."""
 
 
 class Proof(StrEnum):
@@ -37,7 +39,7 @@ class Proof(StrEnum):
 
 @dataclass(slots=True)
 class FillReport:
-    """The state of one copy. The field names are stored."""
+    """The state of one copy. The field names are stored, except the last."""
 
     proof: Proof = Proof.NOT_COMPARED
     origin: str = ""  # the `SqlDump.name`, or the donor of a clone
@@ -50,6 +52,7 @@ class FillReport:
     remarks: list[Text] = field(default_factory=list)  # sentences on what was not compared
     kept_accounts: list[str] = field(default_factory=list)
     kept_extensions: list[str] = field(default_factory=list)
+    has_load_failed: bool = field(default=False, metadata={"sparse": True})  # and was not merely interrupted
 
     def __post_init__(self) -> None:
         self.proof = Proof(self.proof)
@@ -58,12 +61,15 @@ class FillReport:
     def read(cls, session: DbaSession) -> Self:
         """Return the server's report, or one that says "not compared". Raises ServerError and OperationError."""
         report = journal.read_attachment(session, Attachment.REPORT, lambda values: cls(**values)) or cls()
-        report.remarks = [read_message(str(remark)) for remark in report.remarks]  # they are stored as plain text
+        report.has_load_failed = _STORED_FAILURE in report.remarks
+        # Remarks are stored as plain text.
+        report.remarks = [read_message(str(remark)) for remark in report.remarks if remark != _STORED_FAILURE]
         return report
 
     def statement(self) -> str:
         """Return the statement that saves this report."""
-        return journal.attach(Attachment.REPORT, self)
+        remarks = [*self.remarks, _STORED_FAILURE] if self.has_load_failed else self.remarks
+        return journal.attach(Attachment.REPORT, replace(self, remarks=remarks, has_load_failed=False))
 
     def save(self, session: DbaSession) -> None:
         """Save this report, even on a read-only server. Raises ServerError."""
@@ -107,11 +113,16 @@ class CopyDiffersError(OperationError):
     """A copy that is not equal to its original. `differences` are those of its report."""
 
     def __init__(self, server: object, report: FillReport) -> None:
-        text = (
-            f"{server} differs from {report.origin}: {summarize(report.differences)}. Run this again to copy the data "
-            "once more, or add --accept-differences to go on with this copy, which is then no candidate and no donor"
+        advice = (
+            "Run this again to copy the data once more, or add --accept-differences to go on with this copy, which is "
+            "then no candidate and no donor"
         )
-        super().__init__("\n".join([text, *_with_sql(report.differences)]), Reason.DIFFERS)
+        super().__init__(
+            f"{server} differs from {report.origin}",
+            Reason.DIFFERS,
+            cause=summarize(report.differences),
+            advice="\n".join([advice, *_with_sql(report.differences)]),
+        )
         self.differences = report.differences
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Flag, auto
+from typing import NamedTuple
 
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -24,6 +25,12 @@ class Use(Flag):
     FENCED = auto()  # it keeps applications out, as Kingbus makes a former source or a new candidate do
 
 
+class _Sign(NamedTuple):
+    use: Use
+    predicate: str  # follows the server's address in a refusal
+    advice: str = "Use a new server"
+
+
 def refuse_if_in_use(
     session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address], allowed: Use | None = None
 ) -> None:
@@ -31,34 +38,33 @@ def refuse_if_in_use(
 
     `managed` are the addresses of the cluster's source and candidates, as far as the caller knows them.
     """
-    for use, text in _uses(session, variables, managed):
-        if allowed is None or use not in allowed:
-            raise OperationError(f"{session.address} {text}", Reason.IN_USE)
+    for sign in _find_signs(session, variables, managed):
+        if allowed is None or sign.use not in allowed:
+            raise OperationError(f"{session.address} {sign.predicate}", Reason.IN_USE, advice=sign.advice)
 
 
-def _uses(session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[tuple[Use, str]]:
-    """Yield each sign of use, with the phrase and the advice that follow the server's address in a refusal."""
+def _find_signs(session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[_Sign]:
     dialect = session.dialect
     if readers := read_binlog_readers(session):
         reader = f"{readers[0].user}@{readers[0].host}"
-        yield Use.SOURCE, f"is a live source: {reader} is reading its binlog. Use a new server"
+        yield _Sign(Use.SOURCE, f"is a live source: {reader} is reading its binlog")
     # These are all channels but the one that Kingbus creates for a restore.
     for other in ReplicaChannel(session).others():
         if other.receiving or other.applying:
-            yield Use.REPLICA, f"is a live replica of {other.address}. Use a new server"
+            yield _Sign(Use.REPLICA, f"is a live replica of {other.address}")
         else:
             reset = dialect.delete_channel(other.name or None)
             advice = f"Use a new server, or if this one is only a copy of a replica, run {reset} on it"
-            yield Use.REPLICA, f"is a stopped replica of {other.address}. {advice}"
+            yield _Sign(Use.REPLICA, f"is a stopped replica of {other.address}", advice)
     if is_group_member(session, variables):
-        yield Use.GROUP, "is a member of a Galera cluster or a replication group. Use a new server"
+        yield _Sign(Use.GROUP, "is a member of a Galera cluster or a replication group")
     own = resolve(session.address)
     if listed := next((address for address in managed if own & resolve(address)), None):
         advice = "Use a new server, or remove it from there"
-        yield Use.LISTED, f"is {listed}, a source or candidate in the configuration. {advice}"
+        yield _Sign(Use.LISTED, f"is {listed}, a source or candidate in the configuration", advice)
     if Access.of(dialect, variables).is_fenced:
         advice = f"Use a new server, or if this one is a copy, {dialect.how_to_unfence}"
-        yield Use.FENCED, f"is fenced, like a source or candidate. {advice}"
+        yield _Sign(Use.FENCED, "is fenced, like a source or candidate", advice)
 
 
 def is_group_member(session: DbaSession, variables: Mapping[str, str]) -> bool:

@@ -32,9 +32,9 @@ def refuse_source(session: DbaSession, variables: Mapping[str, str], cluster: Cl
         # MySQL keeps its server_uuid in auto.cnf. MariaDB has none, and is known by its server_id.
         remedy = "delete its auto.cnf and restart it" if session.dialect.has_server_uuid else _new_id(session, cluster)
         raise OperationError(
-            f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}. If it is another "
-            f"server, {remedy}",
+            f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}",
             Reason.IN_USE,
+            advice=f"If it is another server, {remedy}",
         )
 
 
@@ -43,9 +43,9 @@ def refuse_taken_uuid(session: DbaSession, variables: Mapping[str, str], cluster
     uuid = variables.get("server_uuid", "").lower()
     if uuid in {*writer_uuids(cluster.state), *cluster.replicas, cluster.state.metadata.cluster_uuid}:
         raise OperationError(
-            f"{session.address} has the server_uuid {uuid} of a replica or of an earlier source. Delete its auto.cnf, "
-            "and restart it",
+            f"{session.address} has the server_uuid {uuid} of a replica or of an earlier source",
             Reason.SETTINGS,
+            advice="Delete its auto.cnf, and restart it",
         )
 
 
@@ -57,12 +57,11 @@ def choose_server_id(session: DbaSession, variables: Mapping[str, str], cluster:
     owner = _taken_ids(cluster).get(own)
     if owner is None:
         return own
-    # The server runs MariaDB or MySQL 5.7, or ignores persisted settings.
     if not session.can_persist:
         raise OperationError(
-            f"{session.address} has the server_id {own}, which belongs to {owner}. To change it permanently, "
-            f"{_new_id(session, cluster)}",
+            f"{session.address} has the server_id {own}, which belongs to {owner}",
             Reason.SETTINGS,
+            advice=f"To change it permanently, {_new_id(session, cluster)}",
         )
     return unique_server_id(session, cluster)
 

@@ -43,7 +43,8 @@ def refuse_if_skipped(server: Queries, address: Address, log: LogState) -> None:
     if (gtids := skipped_earlier(server)) and read_identity(server).key != source_identity(log):
         raise OperationError(
             f"{address} was restored without {list_some(sorted(gtids))}, so it has the source's GTIDs but other rows, "
-            "and must not be copied. Use another server. If the source comes from the same restore, run on the "
-            f"source: {FORGET_SKIPPED};",
+            "and must not be copied",
             Reason.DIFFERS,
+            advice="Use another server. If the source comes from the same restore, run on the source: "
+            f"{FORGET_SKIPPED};",
         )

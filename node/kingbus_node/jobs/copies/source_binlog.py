@@ -33,8 +33,9 @@ def refuse_unless_source(address: Address, server: ServerIdentity, state: LogSta
     if server.key != source_identity(state):
         raise OperationError(
             f"{address} is not the source. Without GTIDs, only a copy of the source itself has a position in the "
-            "binlogs: give that with --from",
+            "binlogs",
             Reason.POSITION,
+            advice="give that with --from",
         )
 
 
@@ -85,8 +86,9 @@ def check_archive_end(catalog: ArchiveCatalog, end: LogState, login: Login, addr
     # The archive has no last event, or a dump cannot ask for its offset, or it spans several packets.
     if end.file is None or entry is None or entry.end_pos > _MAX_OFFSET or entry.packets[-1] >= CONTINUATION:
         raise OperationError(
-            f"cannot compare the end of the archive with {address}. Run FLUSH BINARY LOGS there, and try again after "
-            "archive.interval"
+            f"cannot compare the end of the archive with {address}",
+            Reason.BINLOGS,
+            advice="Run FLUSH BINARY LOGS there, and try again after archive.interval",
         )
     event = bytes(event_of(memoryview(entry.payload), int(entry.packets[-1])))
     if not has_event(login, address, FilePosition(end.file.source_name, entry.end_pos - len(event)), event):

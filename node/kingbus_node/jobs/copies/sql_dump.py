@@ -10,6 +10,13 @@ from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.external_accounts import ExternalAccounts
 
 
+class PendingGtids:
+    """Stands for the GTIDs of a streamed dump that has not ended. A dry run shows it in its statements."""
+
+    def __str__(self) -> str:
+        return "<GTIDs of the dump>"
+
+
 @dataclass(frozen=True, slots=True)
 class SqlDump:
     """A dump to load. `name` is a backup's id, a file's name, or the address of the server that is being dumped."""

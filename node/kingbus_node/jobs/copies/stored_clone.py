@@ -50,5 +50,4 @@ def read_donor(store: BackupStore, backup: Backup) -> DonorFacts:
         profile = decode(DonorProfile, about["profile"])
         return DonorFacts(profile, parse_offer(payloads).collations, about["encrypted"], payloads)
     except (MalformedError, ValueError, KeyError, TypeError) as error:
-        # The part's packets or its JSON are not as `first_part` writes them.
         raise ObjectError(f"backup {backup.id} is not a clone that this release can read: {error}") from error

@@ -46,9 +46,9 @@ def refuse_zone_statements(
         if uses_system_zone(statement) and is_applied(transaction.gtid):
             raise OperationError(
                 f"{_describe_zones(session, source)}. {transaction.gtid or 'A transaction'} has used that zone to "
-                f"change {changed_tables(statement)[0].table}, and replaying it here could store different times. "
-                "Restart the server with the source's zone in TZ, or use a newer copy",
+                f"change {changed_tables(statement)[0].table}, and replaying it here could store different times",
                 Reason.SETTINGS,
+                advice="Restart the server with the source's zone in TZ, or use a newer copy",
             )
 
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from typing import IO, Final
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 
 _PIPE_BYTES: Final = 1 << 20  # the most that Linux allows by default; the tool then rarely waits for its reader
 _PAUSE: Final = 0.002  # seconds; a tool would have to write 500 MB/s to fill the pipe meanwhile
@@ -36,7 +36,7 @@ def tool_output(process: subprocess.Popen[bytes], size: int) -> Iterator[Iterato
             yield bytes(buffer[:filled])
         if code := process.wait():
             how = f"exited with {code}" if code > 0 else f"was killed by signal {-code}"
-            raise OperationError(f"the command {how}: see its messages above")
+            raise OperationError(f"the command {how}", Reason.PROGRAM, advice="see its messages above")
 
     try:
         yield chunks()

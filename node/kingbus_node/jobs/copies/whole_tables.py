@@ -42,7 +42,6 @@ def find_whole_tables(session: DbaSession, expected: Fingerprints) -> set[Object
         except QueryError:  # a crash can leave a table unreadable
             return lambda: None
         findings.compare_definitions(name, stored.definition, table.digests)
-        # The definition differs, or the backup has no sums of the rows, or the engine has no transactions.
         if findings.result().differences or not (stored.chunks and table.has_snapshots):
             return lambda: None
         # The stored ranges apply only if the table is divided by the same key as in the backup.

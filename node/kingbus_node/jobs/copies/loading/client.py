@@ -131,8 +131,8 @@ class ClientProcess:
             self._wait()
             self.check()
 
-    def failure(self, cause: str) -> OperationError:
-        return OperationError(self._failure, Reason.LOAD, cause=cause)
+    def failure(self, cause: str, advice: str = "") -> OperationError:
+        return OperationError(self._failure, Reason.LOAD, cause=cause, advice=advice)
 
     def failure_at(self, found: ClientError) -> OperationError:
         """Return the error that ends the load because of one that the client has printed."""
@@ -141,13 +141,14 @@ class ClientProcess:
             advice = "An unfinished clone leaves such directories. Use a newly initialized server, or another clone"
             return OperationError(self._failure, Reason.NOT_EMPTY, cause=error, advice=advice)
         text = error.text
-        # The dump puts a table into a general tablespace that this server lacks.
+        advice = ""
         if error.code in NO_TABLESPACE:
-            text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
+            text += " A dump lacks general tablespaces"
+            advice = "run CREATE TABLESPACE there for each, and run this again"
         code = f" {error.code}" if error.code else ""
         # The client gives no line for an error in connecting, for example.
         place = f" at line {line}" if line > 0 else ""
-        failure = self.failure(f"ERROR{code}{place}: {text}")
+        failure = self.failure(f"ERROR{code}{place}: {text}", advice)
         failure.__cause__ = error  # a terminal shows its whole message
         return failure
 
@@ -160,7 +161,6 @@ class ClientProcess:
                 # The pipe is full, because the client is busy with an earlier statement.
                 self._wait([self._input])
             except BrokenPipeError:
-                # The client has exited.
                 self._note_end()
 
     def _wait(self, to_write: Sequence[IO[bytes]] = ()) -> bool:
@@ -169,7 +169,6 @@ class ClientProcess:
         if not select.select([self._output], to_write, [], _POLL_INTERVAL)[0]:
             self._read_errors()
             return False
-        # The end of its output means that the client has exited.
         if not (data := os.read(self._output.fileno(), _READ_BYTES)):
             self._note_end()
         self._printed = self._printed[-_READ_BYTES:] + data

@@ -129,7 +129,6 @@ class LoadConnections:
                     self._changed.notify_all()
 
     def _fail(self, job: TableJob, error: Exception) -> None:
-        # Any other exception is passed on unchanged.
         if isinstance(error, ServerError):
             error = OperationError(f"{self._failure}: table {'.'.join(job.table)}", Reason.LOAD, cause=error)
         with self._changed:

@@ -130,7 +130,6 @@ class ParallelLoad:
             self._await_client()  # which needs its connection more
             self._connect()
             self._connect = None
-        # The server has refused every further connection.
         if not self._connections.count:
             return False
         self._leave_out(piece)
@@ -191,7 +190,6 @@ class _LateKeys:
         self._are_dropped = True
 
     def add(self, run: RunStatement) -> None:
-        # The server has refused to drop them, so they are still there.
         if not self._are_dropped:
             return
         statement = self._alter + b"".join(b"ADD %b, " % definition for _, definition in self._keys)

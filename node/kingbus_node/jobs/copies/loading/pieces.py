@@ -125,7 +125,6 @@ class _PieceReader:
             elif rows and self._left() > MAX_ROWS and not self._has_carriage_returns():
                 yield from self._long_rows()
             elif self._left() > _MAX_STATEMENT or not self._read_more():
-                # No end of the statement was found within the limit, or before the end of the dump.
                 yield DumpPiece(PieceKind.UNREAD, self._data[self._at :])
                 yield from (DumpPiece(PieceKind.UNREAD, chunk) for chunk in self._chunks)
                 return

@@ -30,7 +30,6 @@ _FOR_ALTER: Final = (
 @contextlib.contextmanager
 def before_events_expire(run: RunStatement, sql: bytes) -> Iterator[None]:
     """Set the session's clock back for the events that `sql` creates. A server silently drops one that has expired."""
-    # The SQL creates no event that runs only once or has an end.
     if not (times := _LAST_RUN.findall(sql)):
         yield
         return

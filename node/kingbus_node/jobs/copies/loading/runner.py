@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from pymysql.constants import ER
 
@@ -123,7 +123,6 @@ class LoadingClient:
         process.send(piece.text)
         if len(self._insert) < _KEPT_BYTES:
             self._insert += piece.text
-        # This is only a part of a long INSERT, and the next piece continues it.
         if not piece.text.endswith(b";\n"):
             return
         sql, self._insert = self._insert, bytearray()
@@ -178,11 +177,10 @@ class LoadingClient:
 
     def _handle_error(self, piece: DumpPiece, sql: bytes, found: ClientError) -> None:
         """Record that the server has refused the statement `sql`, or raise OperationError if the load cannot go on."""
-        kind, name = _subject(sql, piece.database)
-        is_system_table = kind == "TABLE" and piece.database in SYSTEM_SCHEMAS
-        # The rest of the dump may rely on the statement, or the error is about the server, such as a full disk.
-        if not kind or is_system_table or not is_about_object(found.error.code):
+        subject = _find_subject(sql, piece.database)
+        if subject is None or not is_about_object(found.error.code):
             raise self._process.failure_at(found)
+        kind, name = subject
         names_dropped_column = kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR
         if names_dropped_column and self._retry_trigger(sql, _delimiter(piece)):
             return
@@ -215,22 +213,29 @@ def _statement_at(piece: DumpPiece, line: int) -> bytes:
     return piece.text.split(b"\n", max(1, line))[-1].partition(_delimiter(piece) + b"\n")[0]
 
 
-def _subject(sql: bytes, database: str) -> tuple[str, str]:
-    """Return the kind of the object that a statement defines, and its name if it has one in a database. The kind is ''
-    if the rest of the dump may rely on the statement.
-    """
+class _Subject(NamedTuple):
+    """The object that a statement defines."""
+
+    kind: str
+    name: str = ""  # within a database
+
+
+def _find_subject(sql: bytes, database: str) -> _Subject | None:
+    """Return the object that a statement defines, if the rest of the dump can do without it."""
     try:
         tokens = Tokens(sql.decode(errors="replace"), database, ANSI_QUOTES, truncated=False)
         verb, kind, *_ = read_kind(tokens)
         if verb == "GRANT":
-            return verb, ""
-        if verb not in ("CREATE", "ALTER") or kind in ("DATABASE", "SCHEMA"):
-            return "", ""
+            return _Subject(verb)
+        if verb not in ("CREATE", "ALTER") or not kind or kind in ("DATABASE", "SCHEMA"):
+            return None
+        if kind == "TABLE" and database in SYSTEM_SCHEMAS:
+            return None
         if kind not in _NAMED_IN_DATABASE:  # such as an account
-            return kind, ""
+            return _Subject(kind)
         if kind == "PACKAGE" and tokens.skip("BODY"):
             kind = "PACKAGE BODY"
         tokens.skip("IF", "NOT", "EXISTS")
-        return kind, str(tokens.name())
+        return _Subject(kind, str(tokens.name()))
     except NotUnderstoodError:
-        return "", ""
+        return None

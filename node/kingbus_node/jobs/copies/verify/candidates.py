@@ -59,7 +59,9 @@ def _read_candidates(context: JobContext) -> dict[str, ServerHealth]:
     # The node's view may be out of date, or a new leader has not polled the servers yet.
     if context.client.stale or (status.failover != "off" and not status.servers):
         advice = Message("See ", suggest("status"))
-        raise OperationError("no leader has reported the candidates, so they cannot be compared", advice=advice)
+        raise OperationError(
+            "no leader has reported the candidates, so they cannot be compared", Reason.CLUSTER, advice=advice
+        )
     return {one.server: one for one in status.servers if one.role != "source"}
 
 

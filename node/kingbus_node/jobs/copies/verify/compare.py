@@ -70,8 +70,9 @@ def _check_comparable(actual: Server, expected: Server, source: Server) -> None:
     if actual.identity.key == expected.identity.key:
         raise OperationError(
             f"{actual.address} and {expected.address} are one server, or have the same server_uuid (server_id on "
-            "MariaDB). Name a replica",
+            "MariaDB)",
             Reason.IN_USE,
+            advice="Name a replica",
         )
     for server in (actual, expected):
         own = server.session.dialect
@@ -170,7 +171,6 @@ class _Comparison:
 
     def _separate_accounts(self, differences: Sequence[Difference]) -> set[Difference]:
         """Return the differences that are expected, because each server gets such accounts separately."""
-        # Without a difference in an account, the grant tables need not be read.
         if not any(difference.name.kind is Kind.ACCOUNT for difference in differences):
             return set()
         separate = SeparateAccounts(side.server.session for side in self._servers.sides)

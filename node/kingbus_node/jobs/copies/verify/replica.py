@@ -106,12 +106,12 @@ class _ReplicaCheck:
             )
             if self._unmatched and not verdict.differences:
                 raise OperationError(
-                    f"--table {min(self._unmatched)} matches no table that is replicated. Check the pattern, which "
-                    "has the form DATABASE.TABLE"
+                    f"--table {min(self._unmatched)} matches no table that is replicated",
+                    Reason.REQUEST,
+                    advice="Check the pattern, which has the form DATABASE.TABLE",
                 )
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
-            # The cluster records only the result of a comparison with its source.
             if cluster is not None and self._speaks_for_source(cluster, verdict.outcome):
                 self._tell_cluster(cluster, verdict.outcome, scope, started)
             verdict.notes[:0] = self._notes
@@ -187,8 +187,9 @@ class _ReplicaCheck:
             if user in cluster.filtered_users and not self._request.patterns:
                 raise OperationError(
                     f"{session.address} is a filtered replica, and this node's release does not report the filter of "
-                    f"{user}. Name its tables with --table",
+                    f"{user}",
                     Reason.FILTERED,
+                    advice="Name its tables with --table",
                 )
         return None
 
@@ -198,7 +199,9 @@ class _ReplicaCheck:
         for other in others:
             self._notes += [f"{other.address} {describe_mark(other, mark)}." for mark in read_marks(other)[:1]]
         if self._request.clears_mark and not (cluster and self._speaks_for_source(cluster, Outcome.EQUAL)):
-            raise OperationError("--clear-mark needs a comparison with the source", advice="Leave out --against")
+            raise OperationError(
+                "--clear-mark needs a comparison with the source", Reason.REQUEST, advice="Leave out --against"
+            )
         if self._request.clears_mark and read_marks(replica):
             replica.take_on(Job.FILL)
             replica.lock()  # so that no other command changes the data between the comparison and the mark's removal
@@ -245,6 +248,7 @@ class _ReplicaCheck:
                     raise OperationError(
                         f"{self._request.server} equals the source, but keeps its mark, and so still cannot be "
                         "promoted",
+                        Reason.CLUSTER,
                         cause=error,
                     ) from error
                 if not _is_no_candidate(error):

@@ -121,7 +121,7 @@ class RowCheck:
         while True:
             try:
                 is_open = is_open or self._open()
-                if not is_open:  # there is nothing to compare
+                if not is_open:
                     return True
                 with self._limiting_reads():
                     has_advanced = self._run_round()
@@ -312,7 +312,6 @@ class RowCheck:
                 if side.is_source:
                     sums.set_result(self._sum(pieces, None, hold.session))
         except ServerError:
-            # A read in the lock's session has failed, so this round proves nothing.
             return None
         return None if futures.wait(started, hold.deadline - time.monotonic()).not_done else started
 

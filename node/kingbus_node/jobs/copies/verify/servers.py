@@ -141,15 +141,16 @@ class Servers:
         while behind := self._begin_at(behind, goal, time.monotonic() + min(_STOP_GRACE, self.timeout)):
             is_over = time.monotonic() - started >= self.timeout
             for side in behind:
-                if obstacle := self._obstacle(side.server):
+                if obstacle := self._find_obstacle(side.server):
                     if is_over or side in stopped:
-                        raise OperationError(f"{side.server.address} {obstacle}", Reason.REPLICATION)
+                        raise obstacle
                     stopped.append(side)
             if is_over:
                 raise OperationError(
                     f"{behind[0].server.address} has not reached the position of {self.source.address} in "
-                    f"{self.timeout:g} s. Check that it follows that server, and try again when it has caught up",
+                    f"{self.timeout:g} s",
                     Reason.REPLICATION,
+                    advice="Check that it follows that server, and try again when it has caught up",
                 )
         return time.monotonic() - started
 
@@ -213,18 +214,26 @@ class Servers:
             Reason.REPLICATION,
         )
 
-    def _obstacle(self, server: Server) -> str:
-        """Return why a server that is behind will not catch up, to follow its address; or ''."""
+    def _find_obstacle(self, server: Server) -> OperationError | None:
+        """Return the error for a server that is behind, if it is not going to catch up."""
         channels = read_channels(server.session)
         running = [channel for channel in channels if channel.applying and channel.receiving]
-        behind = f"is behind {self.source.address}"
+        behind = f"{server.address} is behind {self.source.address}"
         if not channels:
-            return f"{behind}, and is no replica"
+            return OperationError(f"{behind}, and is no replica", Reason.REPLICATION)
         if not running:
-            return f"{behind}, and its replication is stopped{_error(channels[0])}. Start it, and try again"
+            return OperationError(
+                f"{behind}, and its replication is stopped{_error(channels[0])}",
+                Reason.REPLICATION,
+                advice="Start it, and try again",
+            )
         if (delay := min(channel.delay for channel in running)) >= self.timeout:
-            return f"{behind}, and applies each transaction {delay} s late. Remove that delay for the comparison"
-        return ""
+            return OperationError(
+                f"{behind}, and applies each transaction {delay} s late",
+                Reason.REPLICATION,
+                advice="Remove that delay for the comparison",
+            )
+        return None
 
 
 def _error(channel: ChannelStatus) -> str:

@@ -19,6 +19,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import replicates_from
+from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.journal import unfinished_command
@@ -39,7 +40,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         status = context.client.status()
     except (AdminError, OperationError) as error:
         raise OperationError(
-            "cannot choose a server", cause=_as_clause(error), advice="Or name one with --from"
+            "cannot choose a server", Reason.CLUSTER, cause=as_clause(error), advice="Or name one with --from"
         ) from error
     if cluster.by_position:  # the archive has the source's binlog positions, which a replica's dump would not have
         _refuse_external_source(cluster)
@@ -61,9 +62,8 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
             # Its authentication plugin wants the password itself, and nothing identifies the server.
             note(f"Skipping {address}: it asks for your password, but has not proved its identity. Use --from for it.")
         except (OperationError, ServerError) as error:
-            # After Ctrl-C, stop instead of trying the next server.
             context.observer.check_interrupt()
-            note(Message(f"Skipping {address}: ", _as_clause(error), "."))
+            note(Message(f"Skipping {address}: ", as_clause(error), "."))
         else:
             note(f"Backing up the replica {address}.")
             return address, login
@@ -92,14 +92,6 @@ def _other_replicas(replicas: Iterable[Replica], candidates: Sequence[Address]) 
     return sorted(others, key=str)
 
 
-def _as_clause(error: Exception) -> Message:
-    """Return an error's message without the full stop with which a server's own text may end."""
-    parts = list(Message(error).parts)
-    if parts and isinstance(parts[-1], str):
-        parts[-1] = parts[-1].rstrip(".")
-    return Message(*parts)
-
-
 def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:
     """Refuse a server unless it replicates from the cluster, is known to have all rows, and catches up soon."""
     if read_identity(session).server_id not in server_ids or not replicates_from(session, cluster):
@@ -107,7 +99,6 @@ def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collec
     if command := unfinished_command(session):
         unfinished = command.suggestion
         raise OperationError(Message(unfinished, " has not finished on it"), Reason.UNFINISHED)
-    # A filtered replica has got only some tables. A doubt is any other recorded reason why a server may lack rows.
     if filtered := cluster.find_filtered(session):
         raise OperationError(Message("it ", filtered.describe("Use another server")), Reason.FILTERED)
     if doubt := cluster.find_doubt(session):

@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import prepared_xa
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.variables import read_variables
@@ -35,7 +35,10 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
 
     def refusal(problem: Text) -> OperationError:
         return OperationError(
-            f"cannot clone {address}", cause=problem, advice="To take a dump instead, use --method dump"
+            f"cannot clone {address}",
+            Reason.UNSUPPORTED,
+            cause=problem,
+            advice="To take a dump instead, use --method dump",
         )
 
     if server.dialect.is_mariadb:

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus_node.archive.backups import PART_BYTES
 from kingbus_node.dbserver.client.framing import Buffers
-from kingbus_node.dbserver.dba.errors import ContentionError, OperationError
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import Disconnected, ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
@@ -126,6 +126,7 @@ class CloneRecorder:
     def _lost(self, error: Disconnected) -> ContentionError:
         return ContentionError(
             f"the clone of {self._address} failed",
+            Reason.COPY,
             cause=error,
             advice=Message(
                 "The server may have stopped, or a failover may have fenced it. Check ",
@@ -134,8 +135,10 @@ class CloneRecorder:
             ),
         )
 
-    def _stopped(self, problem: str) -> OperationError:
-        return OperationError(f"the clone of {self._address} was stopped, because {problem}")
+    def _stopped(self, problem: str, advice: str = "") -> OperationError:
+        return OperationError(
+            f"the clone of {self._address} was stopped, because {problem}", Reason.COPY, advice=advice
+        )
 
     @contextlib.contextmanager
     def recording(
@@ -149,7 +152,11 @@ class CloneRecorder:
             contextlib.closing(_Link(self._login, self._address, server)) as link,
         ):
             if not identity == link.identity == read_identity(server):  # KILL must not hit another server's session
-                raise OperationError(f"{self._address} leads to several servers. Name one of them with --from")
+                raise OperationError(
+                    f"{self._address} leads to several servers",
+                    Reason.WRONG_SERVER,
+                    advice="Name one of them with --from",
+                )
 
             def parts() -> Iterator[bytes | memoryview]:
                 offer = link.ask(clone.init_command())
@@ -165,7 +172,7 @@ class CloneRecorder:
                 self.check()
                 if isinstance(error, Disconnected):
                     raise self._lost(error) from error
-                raise OperationError(f"the clone of {self._address} failed", cause=error) from error
+                raise OperationError(f"the clone of {self._address} failed", Reason.COPY, cause=error) from error
             finally:
                 self._ended.set()
                 watch.result()
@@ -183,7 +190,9 @@ class CloneRecorder:
                 # The checks found no encrypted data, so nothing ensures that keys are protected. Stop before this one
                 # reaches the store.
                 if descriptor.is_encrypted and not encrypted:
-                    raise OperationError(f"a table on {self._address} was encrypted during the clone. Try again")
+                    raise OperationError(
+                        f"a table on {self._address} was encrypted during the clone", Reason.CHANGED, advice="Try again"
+                    )
                 # A descriptor that names no stage leaves the current one.
                 self._stage = descriptor.stage or self._stage
                 # The donor waits for this command. Send it on a new connection: one that idles for hours may be lost.
@@ -241,7 +250,7 @@ class CloneRecorder:
             guard.check(copies_pages=self._stage is Stage.PAGES)
             if (since := self._held_since) is not None and time.monotonic() - since > MAX_STALL:
                 raise self._stopped(
-                    f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
+                    f"the archive's store took no data for {MAX_STALL:g} s", "Check the store, and try again"
                 )
             written = _redo_written(server)
             limit = max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
@@ -250,8 +259,8 @@ class CloneRecorder:
                 kept_from = written
             elif written - kept_from > limit:
                 raise self._stopped(
-                    f"the server had to keep more than {limit >> 20} MiB of redo log for it. Try again at a quieter "
-                    "time, or with a faster store"
+                    f"the server had to keep more than {limit >> 20} MiB of redo log for it",
+                    "Try again at a quieter time, or with a faster store",
                 )
 
 

@@ -126,7 +126,6 @@ def create_backup(
         try:
             return _attempt_backup(context, request, progress)
         except ContentionError as error:
-            # Other work on the server, or a failover, has ended the dump or the clone.
             delay = format_duration(request.retry_delay)
             context.observer.note(Message(f"The backup starts again in {delay}: ", error))
             context.observer.check_interrupt(request.retry_delay)
@@ -171,9 +170,10 @@ def _attempt_backup(
             parts = store.write_parts(backup_id, _counted(output.chunks, partial(progress, address)))
             after = output.after()
         if not parts.bytes:
-            raise OperationError("the command wrote nothing: it must write the backup to its standard output")
+            raise OperationError(
+                "the command wrote nothing", Reason.PROGRAM, advice="it must write the backup to its standard output"
+            )
         fingerprint_parts = outline_parts = 0
-        # Only a dump has fingerprints of its objects, and an outline that says where each of them is in it.
         if output.dump is not None:
             assert output.dump.fingerprints is not None
             fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
@@ -257,7 +257,7 @@ def _check_server(
         # A command that has not finished may have left any other server than the source with only part of the data.
         if identity.key != source_identity(end) and has_unfinished_work(connection):
             raise OperationError(
-                f"a Kingbus command has not finished on {address}. Use another server", Reason.UNFINISHED
+                f"a Kingbus command has not finished on {address}", Reason.UNFINISHED, advice="Use another server"
             )
         gtids = read_gtids(connection)
         is_replica = bool(read_channels(connection))
@@ -287,11 +287,14 @@ def _require_dump(kind: BackupKind) -> None:
     """Refuse any other kind of backup for a source without GTIDs. Only a dump has an exact binlog position."""
     if kind is BackupKind.CLONE:
         raise OperationError(
-            "the source has no GTIDs, so nothing would tell where a clone is in the binlogs", advice="Use --method dump"
+            "the source has no GTIDs, so nothing would tell where a clone is in the binlogs",
+            Reason.NO_GTIDS,
+            advice="Use --method dump",
         )
     if kind is BackupKind.COMMAND:
         raise OperationError(
             "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs",
+            Reason.NO_GTIDS,
             advice="Leave out --command, to take a dump",
         )
 
@@ -320,8 +323,11 @@ def check_gtids(
     """
     gtids = server.data_position(is_replica=is_replica)
     if gtids.flavor is not end.flavor:
-        raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
-    # A filtered replica has got only some tables. A doubt is any other recorded reason why a server may lack rows.
+        raise OperationError(
+            f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs",
+            Reason.WRONG_SERVER,
+            advice="Check --from and archive.url",
+        )
     if filtered := find_filtered(end.metadata, identity.key):
         raise OperationError(Message(f"{address} ", filtered.describe("Use another server")), Reason.FILTERED)
     may_be_source = is_writable and not is_replica  # the archive may not have its promotion yet
@@ -337,7 +343,9 @@ def check_gtids(
     if errant and identity.name != source.name and not may_be_source:
         raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
-            "may differ from the source. Use another server, or see docs/reference/backups.md#when-a-dump-fails"
+            "may differ from the source",
+            Reason.ERRANT,
+            advice="Use another server, or see docs/reference/backups.md#when-a-dump-fails",
         )
     comparison = compare(gtids, end)
     beyond = comparison.errant()
@@ -345,16 +353,23 @@ def check_gtids(
         # The server and the archive each have transactions that the other lacks. The server's are not just the source's
         # own.
         raise OperationError(
-            f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
-            "of its replicas. Check --from and archive.url"
+            f"{address} has {beyond}, which the archive went on without",
+            Reason.WRONG_SERVER,
+            cause="it is not the source of this archive or one of its replicas",
+            advice="Check --from and archive.url",
         )
     if not gtids and end.executed:
-        raise OperationError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
+        raise OperationError(
+            f"{address} has no GTIDs, so it has none of this archive's transactions",
+            Reason.NO_GTIDS,
+            advice="Check --from",
+        )
     # The source once ran without GTIDs. Only a GTID from after that time shows that a server has those transactions.
     if end.metadata.may_lack_anonymous(gtids):
         raise OperationError(
-            f"{address} has no GTID that follows the source's transactions without one, so it may lack them. Use the "
-            "source, or wait until this server has caught up"
+            f"{address} has no GTID that follows the source's transactions without one, so it may lack them",
+            Reason.POSITION,
+            advice="Use the source, or wait until this server has caught up",
         )
 
 
@@ -407,14 +422,18 @@ def _clone(
         with connect() as server:
             moment = _Moment(read_upper_bound(server), _read_clock(server))
             if read_identity(server) != identity or not moment.gtids.covers(before):
-                raise OperationError(f"{address} was reset or replaced during the clone. Try again")
+                raise OperationError(
+                    f"{address} was reset or replaced during the clone", Reason.CHANGED, advice="Try again"
+                )
             # Again, because a clone has the state of its end.
             check_donor(server.connection, address, archive_is_encrypted=bool(catalog.keys.newest))
             check_copyable(server, address, by_position=False)
             if not profile.covers(read_profile(server)):
                 raise ContentionError(
-                    f"the plugins, settings, channels or scheduled events of {address} changed during the clone, so "
-                    "a restore could not check its server first. Try again"
+                    f"the plugins, settings, channels or scheduled events of {address} changed during the clone, so a "
+                    "restore could not check its server first",
+                    Reason.CHANGED,
+                    advice="Try again",
                 )
         return moment
 
@@ -435,7 +454,9 @@ def _command(command: str, login: Login, address: Address) -> Iterator[_Running]
             return _Moment(read_data_position(connection), _read_clock(connection))
 
     if (bash := shutil.which("bash")) is None:
-        raise OperationError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
+        raise OperationError(
+            "--command needs bash in PATH, to notice a failure in any stage of a pipeline", Reason.PROGRAM
+        )
     before = now().gtids
     process = subprocess.Popen(
         [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0

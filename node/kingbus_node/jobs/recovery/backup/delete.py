@@ -31,7 +31,11 @@ def delete_backup(context: JobContext, backup_id: str, show: Callable[[Deletion]
     if context.dry_run:
         return deletion
     if not context.confirm(f"Delete backup {backup_id}?"):
-        raise OperationError(f"backup {backup_id} was not deleted. To delete it without a question, add --yes")
+        raise OperationError(
+            f"backup {backup_id} was not deleted",
+            Reason.NOT_CONFIRMED,
+            advice="To delete it without a question, add --yes",
+        )
     deletion = _plan(context, backup_id, force=force)  # another backup may have been deleted during the question
     catalog = context.open_archive()
     BackupStore(catalog.bucket, catalog.keys).delete(backup_id)

@@ -25,7 +25,7 @@ from kingbus_node.archive.usable_backups import BackupState, ListedBackup, posit
 from kingbus_node.archive.verify import Point, Range
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.recovery.backup.schedule import find_archive
 from kingbus_node.retention.disconnected_replicas import MARGIN
@@ -122,8 +122,7 @@ def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence
     who = f"backup {listed.id}"
     archives = [part.name for part in catalog.parts]
     if listed.backup is None:
-        # Its manifest cannot be read.
-        raise OperationError(f"cannot tell which of them {who} needs", cause=listed.problem)
+        raise OperationError(f"cannot tell which of them {who} needs", Reason.NEEDED, cause=listed.problem)
     least = replace(listed.backup, gtids_after=listed.backup.gtids_before)  # with the fewest GTIDs it may have
     rolled = roll_forward(least, ranges, archives)
     if rolled.state is BackupState.AHEAD:  # the archive has yet to reach it, so it needs only the newest file
@@ -190,15 +189,18 @@ def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]
     status = client.status(disconnected=True)
     if status.silent or not status.quorum or status.leader is None:
         cause = f"{', '.join(status.silent)} did not respond" if status.silent else "the cluster has no leader"
-        raise OperationError(f"{cause}, so some readers may be unknown", advice=Message("See ", suggest("status")))
+        raise OperationError(
+            f"{cause}, so some readers may be unknown", Reason.CLUSTER, advice=Message("See ", suggest("status"))
+        )
     url = catalog.bucket.url
     name = catalog.parts[-1].name
     is_there = status.archive is not None and (status.archive.url or "").rstrip("/") == url.rstrip("/")
-    # The cluster may have no archive, upload to another URL, or write another archive in the same bucket.
     if not is_there or find_archive(client) != name:
         raise OperationError(
             f"the cluster at {client.url} does not upload to the archive {name} in {url}, so its readers are not the "
-            "ones that count. Check --admin and archive.url"
+            "ones that count",
+            Reason.CONFIGURATION,
+            advice="Check --admin and archive.url",
         )
     # A disconnected reader counts if it has asked for binlogs: it was sent a `file`, or was refused with an `error`. It
     # does not count if the reason is that its binlogs are purged already.
@@ -222,6 +224,7 @@ def _check_other_archives(catalog: ArchiveCatalog, end: LogState) -> None:
         elif theirs.metadata.archive and any(part.name in stored for part in theirs.metadata.archive.parts):
             raise OperationError(
                 f"another cluster's archive, {name}, continues these binlogs",
+                Reason.NEEDED,
                 advice=f"If that cluster is gone, delete {catalog.bucket.url}/{name}/",
             )
 
@@ -237,12 +240,15 @@ def _check_earlier_cluster(
     # An object without arrival times has the time of its log's last event instead.
     uploaded = max((at for _, at in newest.times), default=0) / 1000 or theirs.timestamp  # Unix seconds
     if time.time() - uploaded < _GONE_AFTER:
-        raise OperationError(f"the earlier cluster that wrote {name} has uploaded within a day, and may still run")
+        raise OperationError(
+            f"the earlier cluster that wrote {name} has uploaded within a day, and may still run", Reason.NEEDED
+        )
     # That cluster has stored entries beyond the one at which the next part took over.
     has_gone_on = newest.last >= catalog.parts[part + 1].first
     if has_gone_on and not _includes(end, theirs):
         raise OperationError(
             f"the earlier cluster that wrote {name} went on with transactions of its own",
+            Reason.NEEDED,
             advice=f"Once it is gone and no backup needs its binlogs, delete {catalog.bucket.url}/{name}/",
         )
 
@@ -261,7 +267,9 @@ def _stop_serving(client: AdminClient, served: Sequence[Binlog], needed: str) ->
     oldest = next((one for one in served if not one.archived or FilePosition(one.name, 0).reaches(start)), None)
     # There is nothing to purge if the first file must stay. `held` counts the files that a connected reader needs.
     if oldest is not None and oldest is not served[0] and client.purge(oldest.name, None).held:
-        raise OperationError("a reader that needs them has just connected. Run the command again")
+        raise OperationError(
+            "a reader that needs them has just connected", Reason.NEEDED, advice="Run the command again"
+        )
 
 
 def _objects_before(catalog: ArchiveCatalog, index: int, holder: ObjectMetadata) -> Iterator[str]:

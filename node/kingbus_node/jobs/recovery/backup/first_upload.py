@@ -53,7 +53,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
             if status is not None and status.parcels:  # the number of objects that it has uploaded
                 raise _uploaded_elsewhere(context, status) from error
         if status is not None and status.trouble:  # the leader reports why its uploads fail
-            raise OperationError(Message("the cluster cannot upload its first binlog: ", status.trouble), Reason.BACKUP)
+            raise OperationError("the cluster cannot upload its first binlog", Reason.BACKUP, cause=status.trouble)
         context.observer.note_once(f"There are no binlogs in {url} yet. Waiting for the first upload …")
     raise OperationError(
         f"no binlog was uploaded to {url} within {_WAIT:g} s", Reason.BACKUP, advice=Message("See ", suggest("status"))
@@ -64,7 +64,7 @@ def _uploaded_elsewhere(context: JobContext, status: ArchiveStatus) -> Operation
     """Return the error for a cluster that has an archive, but not where this command looks."""
     missing = "archive"
     advice = "Check the prefix in archive.url"
-    if context.archive_name:  # the user has given --archive
+    if context.archive_name:
         missing += f" {context.archive_name}"
         advice += ", and --archive"
     url = context.archive_config.archive.url

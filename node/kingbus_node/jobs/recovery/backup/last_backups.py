@@ -52,13 +52,11 @@ def find_objection(catalog: ArchiveCatalog, item: ListedBackup, listed: Sequence
 def lost_period(item: ListedBackup, listed: Sequence[ListedBackup]) -> tuple[float, float] | None:
     """Return the first and the last time that no backup but this one can restore, in Unix seconds."""
     if item.restorable is None:
-        # The backup is not usable.
         return None
     since, until = item.restorable
     others = (other for other in listed if other.id != item.id and _last_entry(other) == _last_entry(item))
     starts = [other.restorable[0] for other in others if other.restorable is not None]
     if not starts:
-        # No other usable backup leads into the same unbroken binlogs.
         return since, until
     # The others restore everything from the earliest of their starts, so only the time before that is lost.
     return (since, min(starts)) if since < min(starts) else None

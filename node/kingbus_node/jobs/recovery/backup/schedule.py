@@ -12,7 +12,7 @@ from kingbus_node.archive.backups import Backup, BackupStore, new_backup_id
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, list_backups
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.backup.create import BackupRequest
 from kingbus_node.store.state import LogState
 from kingbus_node.util.problems import Message
@@ -53,5 +53,7 @@ def find_leader(client: AdminClient) -> str:
         if status.quorum and status.leader is not None:
             return status.leader
     raise OperationError(
-        "this host's node knows no leader, so it takes no backup", advice=Message("See ", suggest("status"))
+        "this host's node knows no leader, so it takes no backup",
+        Reason.CLUSTER,
+        advice=Message("See ", suggest("status")),
     )

@@ -39,7 +39,6 @@ def verify_archive(
 ) -> Iterator[Text]:
     """Yield the report on the whole archive, or on the range between two Unix times. Raises BucketError."""
     if since is None and until is None:
-        # The user has given no time range.
         yield from check.run(catalog)
         yield from _verify_backups(catalog, check, list_backups(catalog, check.ranges), is_whole=True)
         return
@@ -71,7 +70,6 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
 
     earlier = catalog.last_object(has_arrived, 1, catalog.newest_start())
     if earlier is None:
-        # No object is known to have arrived before that time, so begin with the log's first entry.
         return 1
     # The next object has that time. If it is missing, corrupt or cold, the file of the `earlier` one has to do.
     file = LogState.from_json((catalog.readable(earlier.last + 1) or earlier).snapshot).file
@@ -100,7 +98,6 @@ def _verify_backups(
     store = BackupStore(catalog.bucket, catalog.keys)
     for item in listed:
         if item.state is BackupState.COLD:
-            # Its manifest is in cold storage, such as S3 Glacier.
             yield _skip_cold(catalog, check, item.id, [manifest_name(item.id)])
             continue
         damage = item.problem if item.state is BackupState.DAMAGED else ""
@@ -117,7 +114,6 @@ def _verify_backups(
             yield _skip_cold(catalog, check, item.id, cold or [error.name])
             continue
         except ObjectError as error:
-            # A part is missing or corrupt, or cannot be decrypted.
             if item.id not in store.ids():
                 continue  # pruned meanwhile
             damage = str(error)
