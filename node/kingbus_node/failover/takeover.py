@@ -34,7 +34,6 @@ from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -77,8 +76,7 @@ class TakeoverCommand:
         if found is not None:  # only now, because the application was waiting
             warnings += self._differing_defaults(target)
         takeover = seen.metadata.takeover
-        if takeover is None:
-            raise CommandRejected("the cluster has handed over again", advice=Message("See ", suggest("status")))
+        assert takeover is not None  # the promotion has recorded it, and nothing deletes it
         return TakeoverResult(
             takeover.former,
             takeover.to,

@@ -68,6 +68,10 @@ class Session(RealExecutor):
             raise LoginRefused("access denied", code=1045)
 
     @property
+    def endpoint(self):
+        return self.server.address
+
+    @property
     def is_lost(self):
         return not self.server.is_up or self.server.boot != self._boot or self.server.name in self.network.rejecting
 

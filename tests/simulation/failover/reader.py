@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from dataclasses import replace
 from types import SimpleNamespace
 
 from kingbus_node.cluster.metadata import MetadataWriter
@@ -22,13 +23,16 @@ _RETRY = 0.3
 
 def stored_source(server, state):
     identity, inherited = server.identity, str(state.executed) if server.dialect.is_mariadb else ""
-    return Metadata.source.to(
-        StoredSource(identity=identity.key, server_id=identity.server_id, since_file=1, inherited=inherited)
-    )
+    source = StoredSource(identity=identity.key, server_id=identity.server_id, since_file=1, inherited=inherited)
+    return Metadata.source.to(replace(source, clusters=server.variables.get("kingbus_clusters", "")))
 
 
 def lacks_log(world, server):
     return bool(world.raft.transactions.keys() - server.binlog)
+
+
+def _record(term, changes):
+    term.wait_committed(term.propose([Entry(Kind.STATE, meta=Meta(json=changes))]), math.inf)
 
 
 class Reader:
@@ -69,17 +73,21 @@ class Reader:
 
     def switch_source(self, switch, term, _timeout):
         server = self._world.network.servers[switch.endpoint]
+        if switch.reset_log:
+            self._world.reset_log(server)
         try:
             self._connect(server)
         except ServerError as error:
             return str(error)
-        changes = Metadata.settings.to(switch.settings) | stored_source(server, self._node.state)
-        term.wait_committed(term.propose([Entry(Kind.STATE, meta=Meta(json=changes))]), math.inf)
+        changes = Metadata.settings.to(switch.settings) | stored_source(server, self._node.state) | switch.changes
+        _record(term, changes)
         self.resume()
         return None
 
     def _connect(self, server):
         session = Session(self._world.network, self._node.name, server, is_standby=True)
+        if server not in self._world.servers and server.channel is not None:
+            raise Refused("it is a replica of this cluster")
         if lacks_log(self._world, server):
             if server.gtids().lacks(self._world.raft.state.executed):
                 raise Refused("it lacks transactions that the log holds", known_cause=Cause.TRANSACTIONS_MISSING)
@@ -101,6 +109,8 @@ class Reader:
 
     def _dump(self, term, run, session):
         server, logged, heard_at = session.server, self._world.raft.transactions, self._scheduler.now
+        if server not in self._world.servers and self._node.state.metadata.source.key != server.identity.key:
+            _record(term, stored_source(server, self._node.state))  # the first source after a hand-over
         semi_sync = server.has_semi_sync
         silence_timeout = self._node.live.current.source.failover.silence_timeout
         while self._run is run:

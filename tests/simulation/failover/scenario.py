@@ -124,11 +124,11 @@ class _Scenario:
     def _set_up(self):
         world = self._world
         world.start()
-        if not self._wait(lambda: world.raft.state.metadata.protected and world.checks.check_status(), 10):
-            raise ViolationError(f"the source does not become protected: {dba.read_status(world)}")
+        if not self._wait(world.is_ready, 10):
+            raise ViolationError(f"the cluster does not become ready: {dba.read_status(world)}")
         world.checks.is_armed = True
         del world.history[1:]
-        world.note("db1 is protected, and node1 leads")
+        world.note(f"{world.source.name} is the source, and node1 leads")
         world.start_application()
         self._scheduler.sleep(self._random.random())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from contextlib import nullcontext
 from functools import partial, wraps
 from random import Random
 
@@ -20,15 +21,17 @@ NOTICED = 1.8
 """Seconds in which the leader polls each server, and acts on that."""
 
 
-def simulated(flavor="mysql", *, servers=2, mode="manual", rejoin="manual"):
-    """Pass a `Script` as a test's first argument. With `flavor=BOTH`, the test runs on each flavour."""
+def simulated(flavor="mysql", *, servers=2, mode="manual", rejoin="manual", world=None):
+    """Pass a `Script`, or the subclass `world`, as a test's first argument. `flavor=BOTH` runs it on each flavour."""
+    make_world = world or Script
 
     def decorate(test):
         @wraps(test)
         def run(**arguments):
-            script = Script(Random(0), arguments.pop("flavor", flavor), configuration(servers, mode, rejoin))
+            script = make_world(Random(0), arguments.pop("flavor", flavor), configuration(servers, mode, rejoin))
             try:
-                violation = run_world(script, partial(test, **arguments), must_recover=False)
+                with script.stand_ins():
+                    violation = run_world(script, partial(test, **arguments), must_recover=False)
                 assert violation is None, violation
                 assert not script.triggers, "a trigger was not reached"
             finally:
@@ -52,6 +55,10 @@ class Script(World):
         self.account_rate = 0
         self.db1 = self.servers[0]
         self.db2 = self.servers[1]
+
+    def stand_ins(self):
+        """Return the context that replaces further parts of the product with models."""
+        return nullcontext()
 
     @property
     def controller(self):

@@ -27,6 +27,7 @@ class Transaction:
     number: int
     changes_account: bool = False
     is_stray: bool = False  # a DBA has written it on a replica
+    is_heartbeat: bool = False  # a provider has written it to a table of its own
 
     @property
     def gtid(self):
@@ -78,6 +79,8 @@ class Server:
         self.statements = []  # the changes that it has been sent
         self.on_statement = lambda _statement: None  # for scripted cases. It runs first, and may raise QueryError
         self.polled = {}  # for scripted cases: the fields of `PolledServer` that the model lacks
+        self.variables = {}  # for scripted cases: the global variables that the model lacks
+        self.open_writes = 0  # for scripted cases: the sessions that have changed rows and not committed yet
         self.replace_disk()
         self.has_lost_disk = False
         self.start()

@@ -13,6 +13,7 @@ from kingbus_node.dbserver import init_connect
 from kingbus_node.dbserver.cascades import LOAD_CASCADES, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.drain import DRAIN_MARK, mark_sql
+from kingbus_node.dbserver.facts.variables import ER_UNKNOWN_SYSTEM_VARIABLE
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT
 
 from .server import Channel, parse_gtids
@@ -58,6 +59,18 @@ def _variable(server, name):
     return [(str(values[name]),)]
 
 
+@_handles(r"SELECT @@GLOBAL\.(kingbus_\w+|group_replication_\w+)$")
+def _optional_variable(server, name):
+    if name not in server.variables:
+        raise QueryError(ER_UNKNOWN_SYSTEM_VARIABLE, f"Unknown system variable '{name}'")
+    return [(server.variables[name],)]
+
+
+@_handles(r"SHOW GLOBAL STATUS LIKE 'Slaves_running'")
+def _running_channels(server):
+    return [("Slaves_running", "0" if server.channel is None else "1")]
+
+
 @_handles(r"SHOW GLOBAL (?:VARIABLES|STATUS)")
 def _variables(server):
     switches = {"read_only": server.is_read_only, "offline_mode": server.is_fenced, "event_scheduler": False}
@@ -68,6 +81,7 @@ def _variables(server):
         ("init_replica", (DRAIN_MARK if server.is_drained else "") + LOAD_CASCADES_IN_APPLIER),
         ("gtid_domain_id", "0"),
         ("rpl_semi_sync_source_wait_sessions", str(len(server.waiting))),
+        *server.variables.items(),
     ]
 
 
@@ -135,6 +149,11 @@ def _await_gtids(server, text, seconds):
         return not server.gtids().lacks(parse_gtids(server.dialect.flavor, text))
 
     return [("0" if server.scheduler.wait_until(has_applied, int(seconds)) else "1",)]
+
+
+@_handles(r"SELECT COUNT\(\*\) FROM information_schema.INNODB_TRX WHERE trx_rows_modified")
+def _open_writes(server):
+    return [(str(server.open_writes),)]
 
 
 @_handles(r"(?i).*(?:information|performance)_schema\.|XA RECOVER")

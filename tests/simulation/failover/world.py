@@ -70,6 +70,9 @@ class World:
         self.raft.elect(self.nodes[0])
         self._tick()
 
+    def is_ready(self):
+        return self.raft.state.metadata.protected and self.checks.check_status()
+
     def start_application(self):
         for follows_route in (True, True, False):
             self.scheduler.spawn(partial(self._write, follows_route))

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
-from unit.failover.observations import observation
+from unit.failover.observations import observation, with_failover
 
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.live import LiveConfig
@@ -17,6 +17,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.nodes import INFO_SERVE
 from kingbus_node.failover.topology import Topology
+from kingbus_node.raft.errors import NotLeaderError
 
 
 def member(name, *, role="voter", leader=False, reachable=True):
@@ -79,7 +80,7 @@ class Leader(Topology):
             dict,
             Connections(),
         )
-        self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None)
+        self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None, update=lambda _: None)
         if seen.outage is not None:
             self.note_outage(seen.outage)
 
@@ -87,6 +88,15 @@ class Leader(Topology):
         if self.connect_error is not None:
             raise self.connect_error
         return self.server
+
+    def configure(self, **failover):
+        self._live.replace(with_failover(self.observe(), **failover).config)
+
+    def end_term(self):
+        def check():
+            raise NotLeaderError(None)
+
+        self.term.check = check
 
     def _commit(self, _term, make, _what):
         self.state.metadata |= make(self.state.metadata)

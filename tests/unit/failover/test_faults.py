@@ -18,6 +18,7 @@ from unit.failover.observations import (
     observation,
     replica_status,
     source_status,
+    with_failover,
 )
 
 from kingbus_node.api.source import WaitsFor
@@ -26,9 +27,16 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.decisions import decide_source, protected_servers
-from kingbus_node.failover.faults import automatic_target, is_gone, probation_changes, source_fault
+from kingbus_node.failover.faults import (
+    automatic_target,
+    crash_wait_with_kept_address,
+    is_gone,
+    probation_changes,
+    probing_candidate,
+    source_fault,
+)
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.outage import Found, HostSilence, Outage
 from kingbus_node.failover.outlook import next_failover, protection
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.source.commit_progress import CommitProgress
@@ -194,3 +202,26 @@ def test_source_that_dies_right_after_a_poll_that_showed_a_risk_is_unprotected(o
 def test_change_of_a_ready_candidate_does_not_interrupt_the_reported_protection():
     seen = watched().with_poll(DB2, LastPoll(replica_status(), outdated=True))
     assert (protection(seen.for_status(), []).state, seen.promotable()) == ("protected", [])
+
+
+@pytest.mark.parametrize(("found", "target"), [(Found.SILENCE, DB2), (Found.SOURCE, None), (Found.REFUSAL, None)])
+def test_silent_host_that_takes_new_connections_is_not_down(found, target):
+    seen = lost(found, seconds=5, host_silence=HostSilence(DB1, 5, 5))
+    assert automatic_target(with_failover(seen, host_down_after=3)) == target
+
+
+@pytest.mark.parametrize(
+    ("mode", "starts_fenced", "wait"),
+    [("automatic", [str(DB1)], 2), ("automatic", [], None), ("manual", [str(DB1)], None)],
+)
+def test_crashed_source_keeps_its_address_only_if_it_starts_fenced_and_is_about_to_be_replaced(
+    mode, starts_fenced, wait
+):
+    seen = with_failover(watched(metadata=Metadata.starts_fenced.to(starts_fenced)), mode=mode, crashed_after=2)
+    assert crash_wait_with_kept_address(seen.config, seen.metadata, DB1) == wait
+
+
+@pytest.mark.parametrize(("crashed_for", "candidate"), [(0.1, DB2), (1.9, None)])
+def test_candidate_begins_no_probe_that_would_delay_its_promotion(crashed_for, candidate):
+    seen = lost(Found.NO_SERVER, seconds=2, outage=None, crashed_for=crashed_for)
+    assert probing_candidate(with_failover(seen, crashed_after=2)) == candidate

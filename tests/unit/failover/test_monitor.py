@@ -15,6 +15,7 @@ from unit.failover.observations import (
     MARIADB,
     MYSQL,
     NO_SEMI_SYNC,
+    UPSTREAM,
     gtids,
     observation,
     replica_status,
@@ -25,6 +26,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.managed.lost_accounts import VisibleAccounts
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.failover import monitor, unused_domains
 from kingbus_node.store.metadata import Metadata
@@ -157,3 +159,26 @@ def test_risk_of_the_source_is_kept_until_the_log_has_ended_its_protection(monke
         assert servers.polls[DB2].was_at_risk is is_risk
         state.metadata |= Metadata.protected.to([])
         wait_until(lambda: not servers.polls[DB2].was_at_risk, 60, "the poller to forget the risk")
+
+
+def test_server_that_has_lost_its_accounts_cannot_be_promoted(monkeypatch):
+    server = CountingServer()
+    server.status = replica_status(visible_accounts=VisibleAccounts.ALL)
+    server.lost_accounts = lambda *_: ["kingbus_admin"]
+    with start_polling(monkeypatch, server, observation().state) as servers:
+        wait_until(lambda: servers.polls[DB2].status, 60, "a poll")
+        seen = observation({DB2: servers.polls[DB2]})
+    assert "kingbus_admin" in str(seen.obstacles()[DB2])
+
+
+@pytest.mark.parametrize(("upstream", "has_applied"), [(UPSTREAM, True), (None, False)])
+def test_only_a_replica_is_known_to_have_its_newest_transaction_from_the_log(monkeypatch, upstream, has_applied):
+    """Another server may have used the same GTID for a transaction of its own."""
+    server = CountingServer()
+    server.status = replica_status(9, upstream=upstream)
+    with start_polling(monkeypatch, server, observation(log=gtids(9)).state) as servers:
+        wait_until(lambda: servers.polls[DB2].status, 60, "a poll")
+        server.status = replica_status(10, upstream=upstream)
+        wait_until(lambda: servers.polls[DB2].status.gtids.executed == gtids(10), 60, "a poll with the whole log")
+        seen = observation({DB2: servers.polls[DB2]})
+    assert seen.has_applied_newest(DB2) is has_applied

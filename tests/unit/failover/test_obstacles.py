@@ -218,3 +218,9 @@ def test_server_that_is_no_replica_has_no_lag():
 def test_no_database_is_missing_while_those_of_the_source_cannot_be_listed():
     seen = cluster(source_status(databases=None), replica_status(databases=SimpleNamespace(names=frozenset())))
     assert not MissingDatabases().find(seen)
+
+
+def test_replica_with_damaged_replication_files_is_told_to_rejoin():
+    damaged = replica_status(upstream=replace(UPSTREAM, is_damaged=True))
+    seen = observation({DB1: source_status(), DB2: damaged})
+    assert "`kingbus source rejoin db2:3306`" in "".join(map(str, seen.obstacles()[DB2]))

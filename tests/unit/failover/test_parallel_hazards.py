@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from support.errors import refused
+from unit.failover.leader import Leader
 from unit.failover.observations import (
     DB1,
     DB2,
@@ -15,19 +18,25 @@ from unit.failover.observations import (
     observation,
     replica_status,
     source_status,
+    with_failover,
 )
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.filtered_replicas import Doubt, with_doubt
 from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
+from kingbus_node.dbserver.parallel_change import ParallelChange
+from kingbus_node.dbserver.parallel_safety import STATEMENTS
+from kingbus_node.failover import parallel_guard, rejoin
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import server_health
 from kingbus_node.failover.parallel_guard import settings_to_end
-from kingbus_node.failover.parallel_hazards import open_statements
+from kingbus_node.failover.parallel_hazards import open_statements, why_slow
+from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, OpenStatements, RowsOnly
 
 
@@ -90,6 +99,8 @@ SAFE = {
     "mariadb rows": mariadb(),
     "mariadb mixed, serial": mariadb("MIXED", threads=False),
     "mariadb statement from before its threads": mariadb(metadata=statements("0-1-8")),
+    "mariadb log without a record of statements": mariadb(metadata={}),
+    "mariadb rows, as failover is turned on": mariadb(metadata=Metadata.rows_only.to(RowsOnly("0-1-8", False, 1))),
     "8.0 mixed by commit order": mysql("8.0.33", "MIXED", "COMMIT_ORDER"),
     "fixed 8.0 rows by the DBA's write sets": mysql("8.0.44", "ROW", "WRITESET", own=False),
     "8.4 mixed": mysql("8.4.2", "MIXED", None),
@@ -122,6 +133,20 @@ def test_unsafe_combination_is_recorded_before_the_leader_ends_its_own_setting(s
     assert seen.promotable() == []
     assert settings_to_end(seen) == {}
     assert set(settings_to_end(with_recorded_doubt(seen))) == ended
+
+
+def test_obstacle_says_how_to_end_the_unsafe_apply():
+    assert "SET GLOBAL slave_parallel_threads = 0" in str(mariadb("MIXED").obstacles()[DB2][0])
+
+
+def test_replica_is_not_judged_while_failover_is_off():
+    assert sign(with_failover(mariadb("MIXED"), mode="off")) is None
+
+
+def test_replica_is_not_judged_by_the_settings_of_a_source_of_the_other_flavor():
+    other = mysql("8.0.33", "MIXED", "COMMIT_ORDER")
+    assert sign(mariadb().with_poll(DB1, other.poll(DB1))) is None
+    assert not why_slow(DB2, mariadb(threads=False).poll(DB2).status, other.poll(DB1).status, mariadb().state)
 
 
 def test_threads_end_without_a_doubt_if_the_servers_have_different_domains():
@@ -190,3 +215,43 @@ def test_replica_is_listed_from_the_first_statement_until_a_poll_shows_it_past_t
     stored = Metadata(metadata)
     expected = OpenStatements(stored.rows_only.interruptions, [str(DB2)] if is_open else [])
     assert open_statements(stored, {DB2: status}) == expected
+
+
+# The change on the server
+
+
+@pytest.fixture
+def leader():
+    """A leader whose replica has write sets of Kingbus's own."""
+    leader = Leader(mysql("8.0.44", "ROW", "WRITESET").polls, metadata=PROTECTED)
+    leader.server.dialect = Dialect.of("8.0.44")
+    leader.server.queries = SimpleNamespace(dialect=leader.server.dialect, table=lambda _: [])
+    leader.server.execute = lambda _deadline, *statements: leader.server.changes.append(statements)
+    return leader
+
+
+def test_former_leader_ends_no_setting(leader):
+    leader.end_term()
+    with pytest.raises(NotLeaderError):
+        parallel_guard.end_unsafe_parallel_apply(leader, leader.term)
+
+
+def test_server_on_which_the_setting_cannot_be_ended_is_reported(leader):
+    leader.connect_error = Disconnected("connection refused")
+    with refused("conflict", naming=str(DB2)):
+        parallel_guard.end_unsafe_parallel_apply(leader, leader.term)
+
+
+def test_setting_that_has_ended_since_the_poll_is_left_alone(leader, monkeypatch):
+    monkeypatch.setattr(parallel_guard, "plan_end_of_write_sets", lambda _: ParallelChange())
+    parallel_guard.end_unsafe_parallel_apply(leader, leader.term)
+    assert leader.server.changes == []
+
+
+def test_rejoin_warns_when_it_takes_unsafe_threads_away(leader, monkeypatch, caplog):
+    change = ParallelChange(
+        {"slave_parallel_threads": "0"}, ["SET GLOBAL slave_parallel_threads = 0"], hazard=STATEMENTS
+    )
+    monkeypatch.setattr(rejoin, "plan_set_up", lambda *_: change)
+    rejoin._set_up_parallel_apply(leader, leader.observe(), DB2, leader.server)
+    assert STATEMENTS.cause in caplog.text

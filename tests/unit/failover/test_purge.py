@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
+from unit.failover.leader import Leader, ScriptedServer
 from unit.failover.observations import (
     DB1,
     DB2,
@@ -25,10 +28,12 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.dbserver.errors import Cause
+from kingbus_node.dbserver.errors import Cause, QueryError
 from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.failover import purge
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.purge_decisions import Hold, may_list_files, surplus_files, why_held
+from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, Promotion
 
 ERRANT = replica_status(gtids=ServerGtids(GtidSet.parse(f"{UUID1}:1-10,{UUID2}:1")))
@@ -92,3 +97,114 @@ def test_mariadb_is_not_asked_for_its_files_while_nobody_acknowledges_its_commit
     seen = observation({DB1: replace(MARIADB, semi_sync=replace(ENFORCED, waiting=2))}, flavor=Flavor.MARIADB)
     assert may_list_files(seen, DB1)
     assert not may_list_files(replace(seen, reader=RECONNECTING), DB1)
+
+
+# The rounds of the leader
+
+
+class ServerWithFiles(ScriptedServer):
+    """A source with four files of ten bytes. File N begins after the first N transactions."""
+
+    def __init__(self):
+        super().__init__(source_status())
+        self.queries = self
+        self.dialect = self.status.dialect
+        self.files = [FilePosition(f"binlog.{number}", 10) for number in (1, 2, 3, 4)]
+        self.sessions = []
+        self.missing_privileges = []
+        self.listings = 0
+        self.on_purge = self.delete_oldest
+
+    def list_files(self):
+        self.listings += 1
+        return self.files[:]
+
+    def delete_oldest(self):
+        del self.files[0]
+
+    def execute(self, _deadline, statement):
+        self.changes.append(statement)
+        self.on_purge()
+
+
+@pytest.fixture
+def leader(monkeypatch):
+    leader = Leader({DB1: source_status()})
+    leader.configure(purge_binlogs=10)
+    server = leader.server = ServerWithFiles()
+    grants = SimpleNamespace(missing=lambda _: server.missing_privileges, statement=lambda names: f"GRANT {names[0]}")
+    monkeypatch.setattr(purge, "read_sessions", lambda _: server.sessions)
+    monkeypatch.setattr(purge, "read_binlog_files", ServerWithFiles.list_files)
+    monkeypatch.setattr(purge, "read_gtids_before", lambda _, file: gtids(int(file[-1])))
+    monkeypatch.setattr(purge, "read_grants", lambda _: grants)
+    return leader
+
+
+def obstacle_after_two_rounds(leader):
+    """Let the source's last file grow between them, and return what status says about its files."""
+    purger = purge.BinlogPurger(leader)
+    purger._run_round(leader.term)
+    leader.server.files[-1] = FilePosition("binlog.4", 11)
+    purger._run_round(leader.term)
+    return purger.obstacles.get(str(DB1))
+
+
+def test_surplus_files_are_purged_one_at_a_time(leader):
+    assert obstacle_after_two_rounds(leader) is None
+    assert leader.server.changes == [f"PURGE BINARY LOGS TO 'binlog.{number}'" for number in (2, 3, 4)]
+
+
+def test_purge_ends_at_a_held_file_and_status_says_why(leader):
+    leader.state.executed = gtids(1)
+    assert Hold.NOT_IN_LOG in obstacle_after_two_rounds(leader)
+    assert leader.server.changes == []
+
+
+def test_status_names_a_file_that_the_server_keeps_without_an_error(leader):
+    leader.server.on_purge = lambda: None
+    assert "still uses its oldest file" in obstacle_after_two_rounds(leader)
+
+
+def test_status_has_the_grant_that_a_purge_needs(leader):
+    def refuse():
+        raise QueryError(1227, "Access denied")
+
+    leader.server.on_purge = refuse
+    leader.server.missing_privileges = ["BINLOG_ADMIN"]
+    assert "GRANT BINLOG_ADMIN" in obstacle_after_two_rounds(leader)
+
+
+def test_files_are_not_listed_while_an_earlier_purge_runs(leader):
+    """The listing would wait for it, and block commits meanwhile."""
+    leader.server.sessions = [SimpleNamespace(statement="PURGE BINARY LOGS TO 'binlog.2'")]
+    assert "earlier purge" in obstacle_after_two_rounds(leader)
+    assert leader.server.listings == 0
+
+
+def test_files_of_a_server_that_is_down_are_not_listed(leader):
+    leader._monitor.polls[DB1] = LastPoll(error="refused")
+    assert obstacle_after_two_rounds(leader) is None
+    assert leader.server.listings == 0
+
+
+def test_server_without_surplus_files_is_not_polled_again(leader):
+    leader.configure(purge_binlogs=100)
+    leader.server.poll = partial(pytest.fail, "it was polled")
+    assert obstacle_after_two_rounds(leader) is None
+
+
+def test_former_leader_purges_no_further_file(leader):
+    def lose_leadership():
+        leader.server.delete_oldest()
+        leader.end_term()
+
+    leader.server.on_purge = lose_leadership
+    purger = purge.BinlogPurger(leader)
+    with pytest.raises(NotLeaderError):
+        purger._run_round(leader.term)
+    assert len(leader.server.files) == 3
+
+    leader.server.listings = 0
+    with pytest.raises(NotLeaderError):
+        purger._run_round(leader.term)
+    assert leader.server.listings == 0

@@ -58,3 +58,8 @@ def test_record_of_a_server_that_reads_option_files_is_deleted_and_others_are_ke
     metadata["unproven_boots"]["db3:3306"] = [7, True]
     changes = boot_changes(DB, replace(SOURCE, unproven_boot=None), metadata)
     assert changes == {"unproven_boots": {"db3:3306": [7, True]}, "exact_boots": None}
+
+
+def test_server_whose_fence_is_no_longer_persisted_has_not_ignored_it():
+    metadata = stored([900, False], [900, False])
+    assert not ignores_persisted_settings(DB, replace(SOURCE, starts_fenced=False), metadata)

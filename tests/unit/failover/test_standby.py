@@ -6,18 +6,56 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from unit.failover.observations import DB1, DB2, UUID1, UUID3, gtids, observation, replica_status
+from support.errors import refused
+from unit.failover.observations import (
+    DB1,
+    DB2,
+    MARIADB,
+    READING,
+    RECONNECTING,
+    UPSTREAM,
+    UUID1,
+    UUID3,
+    gtids,
+    observation,
+    replica_status,
+)
 
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.external_source import ExternalCluster, ExternalServer
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.failover.standby import event_changes, refuses_all_writes, why_writes_go_on
+from kingbus_node.dbserver.markers import Mark
+from kingbus_node.failover.applied_lag import AppliedLag
+from kingbus_node.failover.decisions import skipping_replicas
+from kingbus_node.failover.external_poll import ExternalPoll
+from kingbus_node.failover.lost_region import errant_in_log, has_taken_over, rewound_servers
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.protection import mark_remedy, rebuild_command
+from kingbus_node.failover.standby import (
+    choose_target,
+    event_changes,
+    refuses_all_writes,
+    standby_status,
+    starting_events,
+    takeover_warnings,
+    why_writes_go_on,
+)
 from kingbus_node.failover.state import is_primary
 from kingbus_node.source import settings
 from kingbus_node.store.cluster_role import ClusterRole, Role
-from kingbus_node.store.metadata import KnownSource, Metadata, Promotion, StoredSource
+from kingbus_node.store.metadata import (
+    FinishedPromotion,
+    KnownSource,
+    LastComparison,
+    Metadata,
+    Promotion,
+    StoredSource,
+    Unrewound,
+)
 from kingbus_node.util.addresses import Address
 
 OLD = Address("old", 3306)
@@ -101,3 +139,115 @@ def test_file_decides_the_role_only_of_a_new_cluster():
     assert settings.first_endpoint(PRIMARY, NEW_STANDBY) == OLD
     with pytest.raises(ConfigError):
         settings.effective_settings(PRIMARY, NEW_STANDBY)
+
+
+# Status and advice
+
+COMPARED = Metadata.comparisons.to({str(DB1): LastComparison(replica_status().identity.key, 1)})
+OF_CLUSTER = Metadata.source.to(StoredSource("mysql", identity=IDENTITY.key, since_file=1, clusters="theirs"))
+HANDED_OVER = Metadata.known_sources.to({"1": KnownSource(IDENTITY.key, str(DB2))})
+NO_LAG = AppliedLag(0, 0)
+
+
+def ready(*, log_lag=NO_LAG, applied_lag=NO_LAG, metadata=None, **status):
+    seen = standby({DB1: LastPoll(replica_status(**status), lag=applied_lag)}, COMPARED | (metadata or {}))
+    return replace(seen, external=ExternalPoll(CLOSED, log_lag=log_lag))
+
+
+@pytest.mark.parametrize(
+    ("seen", "is_ready", "lag"),
+    [
+        (ready(), True, 0),
+        (ready(log_lag=AppliedLag(60, 61)), False, 60),
+        (ready(applied_lag=AppliedLag(30, 31)), False, 30),
+        (ready(log_lag=AppliedLag()), True, None),
+    ],
+)
+def test_standby_that_would_keep_the_application_waiting_is_not_ready(seen, is_ready, lag):
+    status = standby_status(seen)
+    assert (status.ready, status.lag_seconds) == (is_ready, lag)
+
+
+def test_takeover_needs_a_log_with_gtids_and_polls_of_the_servers():
+    seen = ready()
+    assert choose_target(seen, DB1, accept_loss=True) == DB1
+    with refused("conflict", naming=str(OLD)):
+        choose_target(replace(seen, state=replace(seen.state, executed=None)), DB1, accept_loss=True)
+    with refused("conflict", naming="gtid_mode = OFF"):
+        choose_target(ready(metadata=Metadata.gtid_mode.to("OFF")), DB1, accept_loss=True)
+    with refused("conflict"):
+        choose_target(standby(), DB1, accept_loss=True)
+
+
+def test_takeover_names_the_events_and_accounts_that_an_application_may_miss():
+    metadata = Metadata.disabled_events.to(["hourly"]) | Metadata.uncopied_accounts.to(["app@%"])
+    seen = ready(metadata=metadata, disabled_events=("hourly", "nightly"))
+    accounts, events = takeover_warnings(seen, DB1)
+    assert (accounts.rpartition(": ")[2], events.rpartition(": ")[2]) == ("app@%", "hourly")
+    assert (
+        starting_events(
+            ready(metadata=metadata | Metadata.event_scheduler.to(False), disabled_events=("nightly",)), DB1
+        )
+        == []
+    )
+    assert starting_events(
+        ready(metadata=metadata | Metadata.event_scheduler.to(True), disabled_events=("nightly",)), DB1
+    ) == ["nightly"]
+
+
+@pytest.mark.parametrize(("reader", "is_overdue"), [(READING, False), (RECONNECTING, True)])
+def test_external_source_is_overdue_when_its_binlog_does_not_arrive(reader, is_overdue):
+    assert replace(ready(), reader=reader).is_source_overdue is is_overdue
+
+
+@pytest.mark.parametrize(("status", "is_due"), [({}, True), ({"upstream": None}, False), ({"unfinished": True}, False)])
+def test_server_is_told_to_compare_only_once_it_is_filled(status, is_due):
+    assert bool(standby().why_doubted(DB1, replica_status(**status))) is is_due
+
+
+def test_suggested_commands_name_a_server_that_has_the_tables():
+    of_server = standby().state
+    of_cluster = standby(metadata=OF_CLUSTER).state
+    assert f"--from {OLD}" in str(rebuild_command(DB1, of_server))
+    assert "--from HOST:PORT --source-defaults-file" in str(rebuild_command(DB1, of_cluster))
+    assert "--source-defaults-file" in str(mark_remedy(DB1, Mark.DIFFERS, of_cluster))
+    assert "--source-defaults-file" not in str(mark_remedy(DB1, Mark.DIFFERS, of_server))
+
+
+@pytest.mark.parametrize(("server_ids", "skipping"), [(["2"], [str(DB1)]), (["7"], [])])
+def test_mariadb_replica_with_the_server_id_of_a_source_behind_the_other_cluster_skips_rows(server_ids, skipping):
+    found = replace(cluster(Role.PRIMARY), role=ClusterRole(Role.PRIMARY, server_ids=server_ids))
+    seen = replace(standby({DB1: replace(MARIADB, upstream=UPSTREAM)}), external=ExternalPoll(found))
+    assert skipping_replicas(seen) == skipping
+
+
+# A lost region
+
+
+def primary_with(executed):
+    return replace(cluster(Role.PRIMARY), gtids=ServerGtids(executed))
+
+
+@pytest.mark.parametrize(
+    ("metadata", "found", "errant"),
+    [
+        pytest.param(HANDED_OVER, primary_with(gtids(8)), f"{UUID1}:9-10", id="taken over without them"),
+        pytest.param(HANDED_OVER, replace(cluster(Role.STANDBY), gtids=ServerGtids(gtids(8))), "", id="catching up"),
+        pytest.param(HANDED_OVER, primary_with(GtidSet.parse(f"{UUID3}:1-5")), "", id="a foreign cluster"),
+        pytest.param({}, primary_with(gtids(8)), "", id="the log is newer than the poll"),
+    ],
+)
+def test_only_own_transactions_that_the_successor_has_left_behind_may_be_discarded(metadata, found, errant):
+    assert errant_in_log(standby(metadata=metadata), found) == errant
+
+
+@pytest.mark.parametrize("found", [None, CLOSED, primary_with(MariadbState.parse("0-1-5"))])
+def test_only_a_cluster_of_the_same_flavor_can_have_taken_over(found):
+    assert not has_taken_over(standby(), found)
+
+
+@pytest.mark.parametrize(("last_promotion", "rewound"), [(4, [str(DB1)]), (6, [])])
+def test_gtids_prove_a_rewind_only_until_the_next_takeover(last_promotion, rewound):
+    metadata = Metadata.unrewound.to(Unrewound(4, [str(DB1)], []))
+    metadata |= Metadata.last_promotion.to(FinishedPromotion(last_promotion, str(OLD), str(DB2), 1))
+    assert rewound_servers(ready(metadata=metadata)) == rewound

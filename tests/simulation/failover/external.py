@@ -1,0 +1,192 @@
+"""Scripted worlds with a source that belongs to someone else: a plain server, or another cluster."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from unittest.mock import patch
+
+from kingbus_node.config.schema import StandbySettings
+from kingbus_node.failover import end_of_writes, external_watch
+from kingbus_node.ingest import switch
+from kingbus_node.ingest.preflight import Preflight
+from kingbus_node.source.settings import seed
+from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole, Role
+from kingbus_node.store.metadata import LastComparison, Metadata
+from kingbus_node.util.threads import in_thread
+
+from .checks import Checks
+from .reader import stored_source
+from .scripting import Script
+from .server import Channel, Server, Transaction, gtids_of
+from .sql import CLUSTER_UUID
+
+
+class ExternalSource(Server):
+    """It has no semi-sync, and commits only when a test tells it to. As a cluster, it only differs in its variables."""
+
+    def __init__(self, scheduler, dialect):
+        super().__init__(scheduler, dialect, 9)
+        self.role = None  # as a cluster
+        self.purged = ""  # the GTIDs that it can no longer send
+        self.binlog_reads = 0  # apart from the source reader's
+
+    @property
+    def takes_writes(self):
+        return not self.is_read_only if self.role is None else self.role is Role.PRIMARY
+
+    def commit(self, **kind):
+        """Commit a transaction even in spite of read_only, as an administrator can."""
+        self.committed.append(transaction := Transaction(self.identity, self._next_number(), **kind))
+        self.written.notify_all()
+        return transaction
+
+    def set_read_only(self, *, for_administrators=True):
+        self.is_read_only = True
+        self.variables["super_read_only"] = "ON" if for_administrators else "OFF"
+
+    def be_cluster(self, role, *, reads_from=(), **fields):
+        self.role = role
+        self.variables["kingbus_clusters"] = ",".join(["theirs", *reads_from])
+        self.variables[ROLE_VARIABLE] = ClusterRole(role, **fields).to_text()
+
+    def be_our_standby(self):
+        self.be_cluster(Role.STANDBY, reads_from=[CLUSTER_UUID])
+
+    def take_over(self):
+        """Stop following the simulated cluster, and take writes."""
+        self.channel = None
+        self.be_cluster(Role.PRIMARY, took_over_at=int(self.scheduler.unix_time))
+
+
+def _has_commits_after(connection, gtids):
+    """Stand in for the function that reads a server's binlog, and closes the connection."""
+    server = connection.server
+
+    def read():
+        server.binlog_reads += 1
+        return any(gtids_of(server.dialect, [one]).beyond(gtids) for one in server.binlog if not one.is_heartbeat)
+
+    found = connection.ask(read)
+    connection.close()
+    return found
+
+
+class _RoleChecks(Checks):
+    """Add the promises of a takeover, which hold unless the user accepts a loss."""
+
+    def on_metadata(self, old, new, former, last_route):
+        world = self._world
+        if world.source is world.external:
+            return  # a hand-over promises nothing about the other side
+        if former is world.external and not new.promotion.accept_loss:
+            lost = ", ".join(str(one) for one in former.binlog if not (one.is_heartbeat or one in world.source.binlog))
+            self._require(not lost, f"the new source {world.source.name} lacks {lost}")
+        super().on_metadata(old, new, former, last_route)
+
+    def on_statement(self, session, statement):
+        world = self._world
+        self._require(session.server is not world.external, f"the external source is changed: {statement}")
+        if statement.startswith("SET GLOBAL read_only = 0"):
+            self._require(world.source is session.server, f"{session.server.name} is made writable in a standby")
+            promotion = world.metadata.promotion
+            if promotion and promotion.is_takeover and not (promotion.accept_loss or promotion.application_stopped):
+                self._require(not world.external.takes_writes, "two servers take writes")
+        super().on_statement(session, statement)
+
+    def excuse(self, transactions):
+        """Stop protecting transactions that the user has given up."""
+        for one in transactions:
+            one.is_stray = True
+            self._shown.pop(one, None)
+
+
+class Primary(Script):
+    """A protected cluster whose ``source.standby`` names `external`, a read-only replica of it."""
+
+    def __init__(self, random, flavor, config):
+        super().__init__(random, flavor, config)
+        self.external = ExternalSource(self.scheduler, self.dialect)
+        self.network.servers[self.external.address] = self.external
+        self.lags[self.external] = 0
+        self.checks = _RoleChecks(self)
+        self.config = self._with_standby(endpoints=(self.external.address,), user="mover")
+
+    def start(self):
+        if self.source is not self.external:
+            self.external.channel = Channel("node1")
+            self.external.set_read_only()
+        super().start()
+
+    @contextmanager
+    def stand_ins(self):
+        def preflight(*_):
+            return Preflight(self.external.address, None, "", self.external.purged)
+
+        with (
+            patch.object(end_of_writes, "has_commits_after", _has_commits_after),
+            patch.object(external_watch, "has_commits_after", _has_commits_after),
+            patch.object(switch, "run_preflight", preflight),
+        ):
+            yield
+
+    def _tick(self):
+        super()._tick()
+        if self.external.channel is not None:
+            self._replicate(self.external, self.external.channel)
+
+    def reset_log(self, server):
+        """Keep only the transactions that `server` has too."""
+        raft = self.raft
+        self.checks.excuse(one for one in raft.transactions if one not in server.binlog)
+        raft.transactions = {one: at for one, at in raft.transactions.items() if one in server.binlog}
+        raft.state = replace(raft.state, executed=gtids_of(self.dialect, raft.transactions))
+        self.disturb("the log is reset")
+
+    def _with_standby(self, **settings):
+        standby = StandbySettings(**dict(self.config.source.standby) | settings)
+        return self.config.model_copy(update={"source": self.config.source.model_copy(update={"standby": standby})})
+
+    def configure_standby(self, **settings):
+        """Change keys of source.standby on all nodes."""
+        self.config = self._with_standby(**settings)
+        self.disturb(f"source.standby gets {settings}")
+        for node in self.nodes:
+            node.live.replace(self.config)
+
+    @property
+    def standby(self):
+        """The part of the leader's status that is about a standby."""
+        return self.controller.outlook().standby
+
+    def take_over(self, to="db1:3306", *, accept_loss=False, application_stopped=False, dry_run=False):
+        self.note("$ kingbus source take-over")
+        options = {"accept_loss": accept_loss, "application_stopped": application_stopped, "dry_run": dry_run}
+        return self.controller.roles.take_over(to, **options)
+
+    def hand_over(self, *, accept_loss=False, dry_run=False):
+        self.note("$ kingbus source hand-over")
+        return self.controller.roles.hand_over(self.leader.term, accept_loss=accept_loss, dry_run=dry_run)
+
+    def in_background(self, command, **options):
+        return in_thread("dba", partial(command, **options))
+
+    def in_takeover(self, stage, action):
+        """Call `action` in the leader's thread, as a step of the takeover by db1 begins."""
+        self.triggers[f"promotion: {stage.step(self.external.address, self.db1.address).text}"] = action
+
+
+class Standby(Primary):
+    """A new standby of `external`, which takes writes. Its servers have been compared with that."""
+
+    def __init__(self, random, flavor, config):
+        super().__init__(random, flavor, config)
+        self.source, self.route = self.external, None
+        compared = {str(server.address): LastComparison(server.identity.key, 1) for server in self.servers}
+        state = self.raft.state
+        state.metadata |= Metadata.settings.to(seed(self.config)) | Metadata.comparisons.to(compared)
+        state.metadata |= stored_source(self.external, state)
+
+    def is_ready(self):
+        return self.standby.ready
