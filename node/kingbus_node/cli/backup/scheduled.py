@@ -74,6 +74,7 @@ def scheduled(
         assert job.config is not None
         config = load(job.config)
         client = own_client(config)
+        # Each host asks by itself, so a change of leader at that moment can skip or double one backup.
         if (leader := find_leader(client)) != config.node.name:
             click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
             return
