@@ -1,4 +1,4 @@
-"""The Kubernetes tutorial: a DBA's week with deploy/example, while an application writes through `<name>-source`."""
+"""The Kubernetes tutorial, and then a DBA's week with deploy/example, while an application writes."""
 
 from __future__ import annotations
 
@@ -18,6 +18,12 @@ from e2e.week import ACCOUNTS, SHOP, Week
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_operator.planning.observed import dig
 
+LOGIN = "--defaults-file deploy/example/my.cnf"
+AS_APPLICATION = "kubectl exec mysql-0 -- mysql -uapp -pexample-app shop"
+ARCHIVE = """
+spec:
+  archive: {url: "s3://binlogs/orders", endpoint: "http://store:8333", credentialsSecretRef: {name: orders-archive}}"""
+
 
 @pytest.fixture
 def week(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterator[Week]:
@@ -36,6 +42,7 @@ def test_tutorial_week(week: Week) -> None:
     week.follow("## Install the operator", 1)  # `make e2e` has built the image, and given it to the nodes
     start_example(week)
     read_from_replica(week)
+    write_row(week)
     with week.application.ledger as ledger:
         kill_source(week)
         turn_on_archive(week)
@@ -54,16 +61,14 @@ def test_tutorial_week(week: Week) -> None:
     week.stage.wait(lambda: week.data("mysql-0") == week.data("mysql-1"), "equal rows and GTIDs")
     uninstall(week)
 
-    assert len(week.typed) <= 20, week.typed
+    assert len(week.typed) <= 14, week.typed
     assert [one for one in week.typed if re.search(r"\bmysql\b.* -e|&&|<<", one)] == [], "SQL, or two commands in one"
 
 
 def start_example(week: Week) -> None:
     week.follow("## Start the example")
-    week.kubectl("wait", "job/mysql-setup", "--for=condition=Complete")
     assert week.query("orders-source", "app", "example-app", "SELECT COUNT(*) FROM shop.orders") == 3
     week.sql("mysql-0", *(statement.replace(" app", " ledger") for statement in SCHEMA))
-    week.shop_before_mistakes = week.sql("mysql-0", SHOP)
 
 
 def read_from_replica(week: Week) -> None:
@@ -71,36 +76,51 @@ def read_from_replica(week: Week) -> None:
     reader = "orders-read", "app", "example-app", "SELECT @@hostname FROM shop.orders"
     week.stage.wait(lambda: week.query(*reader) == "mysql-1", "reads to reach the replica")
     # The pod may be on another Kubernetes node, whose routes change a moment later.
-    week.stage.wait(lambda: "mysql-1\t3" in week.watch("## Read from a replica"), "the page's query to reach it")
+    query = f"{AS_APPLICATION} -horders-read -e 'SELECT @@hostname, COUNT(*) FROM orders'"
+    week.stage.wait(lambda: "mysql-1\t3" in week.run(query), "a pod's query to reach it")
+
+
+def write_row(week: Week) -> None:
+    week.follow("## Write a row")
+    week.shop_before_mistakes = week.sql("mysql-0", SHOP)
 
 
 def kill_source(week: Week) -> None:
     week.application.wait_writing()
-    week.watch("## Kill the source")
+    week.follow("## Kill the source")
     assert week.source() == "mysql-1"
+    assert "mysql-1\tjuice" in week.follow("## Find the row")
     week.assert_both_servers_have_all()
 
 
 def turn_on_archive(week: Week) -> None:
-    week.follow("## Turn on the archive")
+    week.type(
+        "kubectl apply -f deploy/example/store.yaml",
+        "kubectl rollout status statefulset/store --timeout=10m",
+        f"kubectl patch blc orders --type=merge --patch '{ARCHIVE}'",
+        "kubectl wait blc orders --for=condition=Archived --timeout=10m",
+    )
     week.stage.wait_settled(3)
     week.assert_both_servers_have_all()
 
 
 def back_up(week: Week) -> None:
-    output = week.follow("## Back up")
+    output = week.type(f"kubectl kingbus backup create {LOGIN}")
+    assert "Started the Job orders-backup-create-" in output
     assert week.stage.wait(lambda: dig(week.stage.status(), "lastBackup", "id"), "the backup's status") in output
 
 
 def add_cdc_user(week: Week) -> None:
-    week.follow("## Add a CDC user")
+    tables = "--include 'shop.*' --exclude shop.cards"
+    output = week.type(f"kubectl kingbus users add orders-cdc {tables} --query-as orders_cdc {LOGIN}")
+    assert "the key .orders-cdc of Secret orders-replicas" in output
     password = week.secret("orders-replicas", ".orders-cdc")
     week.sql(week.source(), "INSERT INTO shop.cards (number) VALUES ('4000123412341234')")
     week.sql(week.source(), "INSERT INTO shop.products VALUES (4, 'lemonade', 2.50)")
     week.shop_before_mistakes = week.sql(week.source(), SHOP)
 
     counts = [f"SELECT COUNT(*) FROM shop.{table}" for table in ("products", "cards")]
-    assert [week.query("orders", "orders-cdc", password, count) for count in counts] == [4, 1142]
+    assert [week.query("orders", "orders-cdc", password, count) for count in counts] == [5, 1142]
     first = week.query("orders", "orders-cdc", password, "SHOW BINARY LOGS")
     reader = ensure("mysql-8.4").server.with_name("mysqlbinlog"), "--no-defaults", "--read-from-remote-server"
     options = f"--host=orders.{week.stage.namespace}.svc", "--user=orders-cdc", "--verbose", "--to-last-log"
@@ -109,18 +129,20 @@ def add_cdc_user(week: Week) -> None:
 
 
 def undo_delete(week: Week) -> None:
-    found = week.follow("## Undo a DELETE")
+    week.run(f"{AS_APPLICATION} -horders-source -e 'DELETE FROM orders; DROP TABLE products'")
+    found = week.type("kubectl kingbus binlogs search --table 'shop.*' --type delete --type ddl --time 2h")
     for placeholder, row in (("DELETE_GTID", r"shop\.orders +delete"), ("DROP_GTID", r"shop\.products +ddl .*DROP")):
         (week.words[placeholder],) = re.findall(rf"^\S+ +(\S+) .* {row}", found, re.M)
     assert week.sql(week.source(), "SELECT COUNT(*) FROM shop.orders") == "0"
-    week.follow("## Undo a DELETE", 1)
+    assert "Undid 3 row changes" in week.type(f"kubectl kingbus binlogs undo DELETE_GTID --yes {LOGIN}")
     assert week.sql(week.source(), "CHECKSUM TABLE shop.orders") in week.shop_before_mistakes
 
 
 def undo_drop(week: Week) -> None:
-    week.follow("## Undo a DROP")
+    week.type("kubectl scale statefulset mysql --replicas=3")
     wait_until_empty(week, "mysql-2")
-    week.follow("## Undo a DROP", 1)
+    output = week.type(f"kubectl kingbus binlogs undo DROP_GTID --spare mysql-2.mysql --yes {LOGIN}")
+    assert "all are equal" in output
     week.assert_both_servers_have_all()
 
 
@@ -133,7 +155,7 @@ def wait_until_empty(week: Week, pod: str) -> None:
 
 def change_passwords(week: Week) -> None:
     old = week.passwords()
-    week.follow("## Change the passwords")
+    assert "The old password of orders-cdc stays valid" in week.type(f"kubectl kingbus passwords rotate --all {LOGIN}")
     new = week.passwords()
     for user in ACCOUNTS:
         for host in ("orders",) if user == "repl" else ("mysql-0.mysql", "mysql-1.mysql"):
@@ -143,18 +165,23 @@ def change_passwords(week: Week) -> None:
 
 
 def lose_replica_volume(week: Week) -> None:
-    replace_volume(week, "## Lose the replica's volume", "mysql-0", source="mysql-1")
+    replace_volume(week, "mysql-0", source="mysql-1")
 
 
 def lose_source_volume(week: Week) -> None:
-    # The page's deletion alone would be a switchover, through the preStop hook.
+    # The deletion alone would be a switchover, through the preStop hook.
     Machine().signal(week.stage.get("pod", "mysql-1"), signal.SIGKILL)
-    replace_volume(week, "## Lose the source's volume", "mysql-1", source="mysql-0")
+    replace_volume(week, "mysql-1", source="mysql-0")
 
 
-def replace_volume(week: Week, heading: str, pod: str, source: str) -> None:
-    week.follow(heading)
-    output = week.watch(heading, 1)
+def replace_volume(week: Week, pod: str, source: str) -> None:
+    week.run(f"kubectl delete pvc/data-{pod} pod/{pod}")
+    output = week.run(
+        "kubectl wait blc orders --for=condition=Filled=False --timeout=5m",
+        "kubectl wait blc orders --for=condition=Filled --timeout=10m",
+        "kubectl wait blc orders --for=condition=Protected --timeout=5m",
+        "kubectl logs job/orders-fill",
+    )
     assert str(dig(week.stage.status(), "lastBackup", "id")) in output
     assert f"{pod}.mysql:3306" in output
     week.wait_protected(source)
@@ -171,20 +198,23 @@ def apply_first_manifest(week: Week) -> None:
         )
 
     before = state()
-    week.follow("## Apply the first manifest again", is_refused=True)
+    refusals = week.type("! kubectl apply -k deploy/example")
+    assert 'secrets "orders-source" is forbidden' in refusals
+    assert "this would undo `kubectl kingbus users`" in refusals
     assert state() == before
     week.wait_protected("mysql-0")
     week.assert_both_servers_have_all()
 
 
 def turn_failover_off(week: Week) -> None:
-    week.follow("## Turn failover off")
+    assert "mysql-0.mysql:3306 is the source" in week.type(f"kubectl kingbus failover off --yes {LOGIN}")
     week.stage.wait_settled(3)
     assert week.sql("mysql-0", "SELECT @@rpl_semi_sync_source_enabled, @@read_only, @@offline_mode") == "0\t0\t0"
     week.assert_both_servers_have_all()
 
 
 def uninstall(week: Week) -> None:
-    week.follow("## Uninstall")
+    week.follow("## Clean up")
+    week.type("kubectl delete -f deploy/example/store.yaml")
     week.stage.wait(lambda: not items("pods,pvc,jobs", week.stage.namespace), "the pods and volumes to be deleted")
     week.stage.wait(lambda: not items("secrets", week.stage.namespace), "the Secrets to be deleted")

@@ -1,9 +1,8 @@
-"""A reader of the Kubernetes tutorial, who works on a copy of deploy/example."""
+"""A DBA who follows the Kubernetes tutorial and then does routine tasks, on a copy of deploy/example."""
 
 from __future__ import annotations
 
 import base64
-import re
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -21,7 +20,6 @@ from e2e.shop import Application, Shop
 from kingbus_operator.planning.observed import dig
 
 PAGE = "docs/tutorials/kubernetes.md"
-FAULT = "# a fault"
 SHOP = "CHECKSUM TABLE shop.orders, shop.products, shop.cards"
 ACCOUNTS = {
     "kingbus": ("orders-source", "password"),
@@ -31,7 +29,7 @@ ACCOUNTS = {
 
 
 class Week(Shop):
-    """A reader of the page. `words` maps its placeholders to this run's values, and `typed` has the commands so far."""
+    """The DBA. `words` maps placeholders to this run's values, and `typed` has the administrative commands so far."""
 
     def __init__(self, stage: Sandbox, directory: Path, image: str, store: ObjectStore) -> None:
         super().__init__(stage, directory)
@@ -52,23 +50,25 @@ class Week(Shop):
         self.application.ledger.pause = 0.25  # three servers replay all that it has written since the backup
         self.shop_before_mistakes = ""
 
-    def follow(self, heading: str, index: int = 0, *, is_refused: bool = False) -> str:
-        """Run a block of a section, check the output that the page shows after it, and return the output."""
-        script = block = blocks(PAGE, heading)[index]
-        self.typed += [one for one in re.split(r"^(?=kubectl|helm)", block, flags=re.M) if one and FAULT not in one]
-        for placeholder, value in self.words.items():
-            script = script.replace(placeholder, value)
-        output = self.shell.run(f"exec 2>&1\n{'! ' if is_refused else ''}{script}")
+    def follow(self, heading: str, index: int = 0) -> str:
+        """Run a block of the tutorial, check the output that the page shows after it, and return the output."""
+        block = blocks(PAGE, heading)[index]
+        output = self.run(block)
         if shown := outputs.after(PAGE, heading, block):
             shown.check(outputs.renamed(output, {self.stage.namespace: "default"}))
         return output
 
-    def watch(self, heading: str, index: int = 0) -> str:
-        """Follow a block whose commands repair and change nothing, so that they do not count as typed."""
-        typed = len(self.typed)
-        output = self.follow(heading, index)
-        del self.typed[typed:]
-        return output
+    def type(self, *commands: str) -> str:
+        """Run commands that a routine task needs, and count them in `typed`."""
+        self.typed += commands
+        return self.run(*commands)
+
+    def run(self, *commands: str) -> str:
+        """Run commands, assert that they succeed, and return their output and their errors."""
+        script = "\n".join(commands)
+        for placeholder, value in self.words.items():
+            script = script.replace(placeholder, value)
+        return self.shell.run(f"exec 2>&1\n{script}")
 
     def secret(self, name: str, key: str) -> str:
         return base64.b64decode(str(dig(self.stage.get("secret", name), "data", key))).decode()
