@@ -36,7 +36,7 @@ from kingbus_node.dbserver.client.semisync import PREFIX
 from kingbus_node.util.crc import crc32
 
 SCALAR_BYTES: Final = 64 << 10
-"""Up to this many bytes of small events, this parser is the faster one. See docs/reference/performance.md."""
+"""Up to this many bytes of small events, this parser is the faster one. See docs/contributing/benchmarks.md."""
 SCALAR_EVENTS: Final = 1000
 """The most events that are parsed here at once. The cost depends on their number, and hardly on their size."""
 
