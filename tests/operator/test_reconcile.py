@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -805,6 +806,13 @@ def test_pods_meet_restricted_pod_security_standard(namespace: Namespace) -> Non
     asyncio.run(scenario())
 
 
+@contextmanager
+def forbidden() -> Iterator[None]:
+    with pytest.raises(ApiError) as raised:
+        yield
+    assert raised.value.status == 403
+
+
 def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) -> None:
     async def scenario() -> None:
         async with new_harness(namespace) as it:
@@ -818,17 +826,17 @@ def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) ->
                 assert await pod.get("Service", namespace.name, "orders") is not None
                 for kind in RESOURCES:
                     if kind not in ("Node", "StorageClass", "PodMonitor", "PrometheusRule", "Certificate"):
-                        with pytest.raises(ApiError, match="orbidden"):
+                        with forbidden():
                             await pod.list(kind, namespace.name)
                 for kind, name in [part for part in OWNED_OBJECTS if part != ("Service", "orders")]:
-                    with pytest.raises(ApiError, match="orbidden"):
+                    with forbidden():
                         await pod.get(kind, namespace.name, name)
-                    with pytest.raises(ApiError, match="orbidden"):
+                    with forbidden():
                         await pod.merge_patch(kind, namespace.name, name, touch)
                 uid = str(dig(await it.get("Service", "orders"), "metadata", "uid"))
-                with pytest.raises(ApiError, match="orbidden"):
+                with forbidden():
                     await pod.delete("Service", namespace.name, "orders", uid)
-                with pytest.raises(ApiError, match="orbidden"):
+                with forbidden():
                     await pod.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"replicas": 5}})
 
     asyncio.run(scenario())
@@ -839,9 +847,9 @@ def test_operator_account_has_no_excess_rights(namespace: Namespace) -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)
             async with Api(await operator_account(namespace.plane)) as api:
-                with pytest.raises(ApiError, match="orbidden"):
+                with forbidden():
                     await api.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"replicas": 5}})
-                with pytest.raises(ApiError, match="orbidden"):
+                with forbidden():
                     await api.list("Secret", namespace.name)
                 secrets: Json = {"apiGroups": [""], "resources": ["nodes"], "verbs": ["*"]}
                 role: Json = {

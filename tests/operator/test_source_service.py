@@ -249,8 +249,9 @@ def test_pod_sees_the_deletion_of_its_namespace_and_no_other(slices, namespace):
     assert not deletion.confirm(0)
     namespace.run(lambda api: api._call("DELETE", f"/api/v1/namespaces/{namespace.name}"))
     assert deletion.confirm(0)
-    with pytest.raises(ApiError, match="403"):
+    with pytest.raises(ApiError) as raised:
         replace(slices, namespace="default").get_namespace()
+    assert raised.value.status == 403
 
 
 def test_nodes_pass_openshift_access_check_for_own_slice_only(slices, namespace):

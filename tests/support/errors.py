@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import ProblemError
 
 
@@ -18,3 +19,11 @@ def refused(code: str, naming: str | Sequence[str] = ()) -> Iterator[pytest.Exce
     assert raised.value.problem.code == code, raised.value
     for name in [naming] if isinstance(naming, str) else naming:
         assert name in str(raised.value)
+
+
+@contextmanager
+def rejected(kind: Rejection, naming: str | Sequence[str] = ()) -> Iterator[None]:
+    """Expect a node to reject a command in this way. `naming` is as for `refused`."""
+    with refused(kind.name.lower(), naming) as raised:
+        yield
+    assert isinstance(raised.value, CommandRejected)

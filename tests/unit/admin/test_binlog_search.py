@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from support.errors import rejected
 from unit.store.samples import UUID, new_log, reading, write
 
 from kingbus_node.admin.binlog_search import BinlogIndex, find
@@ -31,5 +32,5 @@ def test_files_with_minimal_headers_are_listed_from_log_metadata(tmp_path: Path)
         assert (first.first_time, first.last_time) == (None, 1_700_000_003)
         assert contents.list_files() == [first, second]
         for gtid in ("x", "0-1-1", f"{UUID}:1-2", ""):
-            with pytest.raises(CommandRejected, match="expected a single mysql GTID"):
+            with rejected(Rejection.MALFORMED, naming="mysql GTID"):
                 find(reader, None, gtid)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.errors import rejected
 from support.nodes.connection_table import open_dump
 from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
@@ -435,9 +436,8 @@ def test_concurrent_settings_changes_both_apply(bench: Bench, monkeypatch: pytes
 
 
 def test_invalid_settings_are_422_and_name_the_key(bench: Bench) -> None:
-    with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
+    with rejected(Rejection.INVALID, naming="source.endpoints.0: 'no where'"):
         bench.commands.switch_source({"endpoints": ["no where"]}, force=False)
-    assert refused.value.kind is Rejection.INVALID
 
 
 def test_commit_timeout_is_504_with_unknown_outcome(bench: Bench) -> None:
@@ -459,9 +459,8 @@ def test_membership_commands_default_name_and_errors(bench: Bench) -> None:
         ("add", "10.0.0.4:7401", "10.0.0.4:7401", "learner", 5), ("remove", "node-2"), ("transfer", None),
     ]  # fmt: skip
     for address in ("10.0.0.4", "10.0.0.4:0", "http://x"):
-        with pytest.raises(CommandRejected, match="address: ") as refused:
+        with rejected(Rejection.INVALID, naming="address: "):
             bench.commands.add_member("", address, "voter", 0)
-        assert refused.value.kind is Rejection.INVALID
     bench.cluster.refusal = ChangeRefusedError("node-2 is no member")
     with pytest.raises(CommandRejected, match="node-2 is no member") as refused:
         bench.commands.remove_member("node-2")
@@ -471,9 +470,8 @@ def test_membership_commands_default_name_and_errors(bench: Bench) -> None:
 def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None:
     assert bench.commands.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
     assert bench.commands.purge(None, 1.0) is None
-    with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:
+    with rejected(Rejection.NOT_FOUND, naming="b.9"):
         bench.commands.purge("b.9", None)
-    assert refused.value.kind is Rejection.NOT_FOUND
 
 
 def test_rejections_keep_the_numbers_that_released_nodes_send() -> None:

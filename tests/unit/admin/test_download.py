@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from support.errors import rejected
 from unit.store.samples import append, new_log, reading, write
 
 from kingbus_node.admin.download import binlog
@@ -96,6 +97,5 @@ def test_download_excludes_events_written_after_the_request(tmp_path: Path) -> N
 
 def test_unknown_file_is_404(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path)
-    with reading(log) as reader, pytest.raises(CommandRejected, match="there is no binlog file 'other'") as refused:
+    with reading(log) as reader, rejected(Rejection.NOT_FOUND, naming="'other'"):
         binlog(reader, "other", 4)
-    assert refused.value.kind is Rejection.NOT_FOUND
