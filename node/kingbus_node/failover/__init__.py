@@ -58,7 +58,8 @@ Tests: ``tests/unit/failover/test_purge.py``, ``tests/integration/failover/test_
 A standby. `standby` decides whether it can take over, in pure functions, from the polls of `external_watch`. `takeover`
 and `hand_over` have the commands, `next_steps` their advice, and `end_of_writes` the steps that stand in for fencing.
 `lost_region` decides about a cluster that hands over after the other one has taken over without it. Tests:
-``tests/unit/failover/test_standby.py``, ``tests/integration/standby/``.
+``tests/unit/failover/test_standby.py``, ``tests/simulation/failover/test_takeover.py``,
+``tests/simulation/failover/test_hand_over.py``, ``tests/integration/standby/``.
 
 Draining. `drain` acts on the mark of `dbserver.facts.drain`, which says that a server is about to stop. The command and
 the shutdown hook are in `cli.drain`. Tests: ``tests/unit/failover/test_drain.py``,

@@ -197,6 +197,11 @@ def _sync_binlog(server):
     server.polled.pop("syncs_binlog", None)
 
 
+@_handles(r"SET GLOBAL (slave_parallel_\w+) = (.*)")
+def _set_variable(server, name, value):
+    server.variables[name] = value
+
+
 @_handles(r"SET GLOBAL tx_read_only = ")
 def _refuse_privileged_writes(_server):
     """Do nothing, because no client of the model passes read_only."""

@@ -139,6 +139,14 @@ def test_drained_source_is_replaced_and_rejoins_after_its_restart(world):
 
 
 @simulated()
+def test_undone_drain_returns_the_replica_to_its_readers(world):
+    world.run("source drain db2:3306")
+    world.run("source drain db2:3306 --undo")
+    assert not world.db2.is_drained
+    world.wait(lambda: "db2:3306" in world.metadata.read_route.servers)
+
+
+@simulated()
 def test_drain_without_a_candidate_warns_that_nothing_takes_writes(world):
     world.configure(candidates=())
     assert world.controller.drain("db1:3306", undo=False).warnings

@@ -96,7 +96,7 @@ def test_external_source_never_gets_the_admin_account(world):
 def test_cluster_that_never_took_over_does_not_poll_its_successor(world):
     asked = []
     world.network.on_request = lambda session: asked.append(session.server)
-    world.sleep()
+    world.sleep(4)
     assert world.external not in asked
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.cluster.filtered_replicas import find_doubt
+from kingbus_node.dbserver.managed.parallel_state import ParallelState
+from kingbus_node.dbserver.parallel_apply import THREADS, known_settings
 from kingbus_node.util.errors import CommandRejected
 
 from .scripting import BOTH, simulated
@@ -137,3 +139,10 @@ def test_source_that_was_restored_from_a_backup_is_fenced_and_read_only(world):
 def test_comparison_of_an_unknown_server_is_refused(world):
     with pytest.raises(CommandRejected):
         world.controller.doubts.record_comparison(world.leader.term, "uuid:other", 0, equal=False, clears_mark=False)
+
+
+@simulated("mariadb")
+def test_leader_ends_its_own_threads_on_a_replica_with_another_domain(world):
+    world.db2.variables = {name: setting.wanted for name, setting in known_settings(world.dialect).items()}
+    world.db2.polled["parallel"] = ParallelState("ROW", "2", has_workers=True, is_own=True)
+    world.wait(lambda: world.db2.variables[THREADS] == "0", 3)

@@ -247,15 +247,10 @@ def test_promotion_from_before_the_change_of_role_is_dropped(world):
 # Commits on the old source after the takeover
 
 
-def take_over_and_watch(world):
-    world.external.set_read_only()
-    world.take_over()
-    world.sleep(4)
-
-
 @in_standby()
 def test_late_commit_is_reported_once_and_heartbeats_are_not(world):
-    take_over_and_watch(world)
+    world.external.set_read_only()
+    world.take_over()
     world.external.commit(is_heartbeat=True)
     world.sleep(8)
     assert (world.metadata.takeover.late_gtids, world.external.binlog_reads) == ("", 1)
@@ -263,6 +258,24 @@ def test_late_commit_is_reported_once_and_heartbeats_are_not(world):
     world.external.commit()
     world.wait(lambda: world.metadata.takeover.late_gtids == f"{world.external.identity.uuid}:2-3")
     assert world.has_noted("has commits that the cluster lacks")
+
+
+@in_standby()
+def test_commit_that_the_old_source_has_from_a_follower_is_not_late(world):
+    world.external.set_read_only()
+    world.take_over()
+
+    def serve_early(session):
+        if session.server is world.external:
+            world.network.on_request = lambda _session: None
+            world.raft.replicate = lambda: None  # the leader learns of the commit only later
+            world.scheduler.later(0.4, partial(delattr, world.raft, "replicate"))
+            world.write()
+            world.external.committed = world.db1.binlog
+
+    world.network.on_request = serve_early
+    world.sleep(4)
+    assert not world.has_noted("has commits that the cluster lacks")
 
 
 @in_standby()

@@ -77,7 +77,8 @@ class _Run:
         last_verdict, last_trial = self._results.get(guard.name, (None, ""))
         if self._options.unnoticed and last_trial:
             return Verdict(last_verdict)
-        verdict, trial = judge(self._switches, guard, trials, self._options.seconds, last_trial)
+        seconds = 1 if guard.name in HARMLESS else self._options.seconds  # no test is expected to fail without those
+        verdict, trial = judge(self._switches, guard, trials, seconds, last_trial)
         self._results[guard.name] = verdict, trial
         RESULTS.write_text(json.dumps(self._results, indent=1))
         if not verdict.is_noticed:
@@ -90,7 +91,7 @@ def main():
     parser.add_argument("--only", default="", metavar="REGEX", help="select guards by their file, function or code")
     parser.add_argument("--unnoticed", action="store_true", help="skip the guards that an earlier run has noticed")
     parser.add_argument("--seeds", type=int, default=300, help="number of seeds")
-    parser.add_argument("--seconds", type=float, default=30, help="CPU time to spend on one guard")
+    parser.add_argument("--seconds", type=float, default=120, help="most CPU time to spend on one guard")
     options = parser.parse_args()
     switches = Switches(PACKAGE)
     sys.meta_path.insert(0, switches)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 _SLOWDOWN = 10  # a trial hangs once it has used this many times its usual CPU time, and one second more
+_QUICK = 0.05  # seconds of CPU time, within which a unit test ends
 _TIMEOUT = 120  # seconds, for one that hangs without using the CPU
 
 
@@ -48,13 +49,15 @@ def measure(switches, name, passes):
 def judge(switches, guard, trials, seconds, favorite=""):
     """Return the verdict on a guard, and the name of the trial that has noticed its removal, or ''.
 
-    The trial named `favorite` runs first, and then those that trigger the guard most often for their cost, up to a
-    total of `seconds`.
+    The trial named `favorite` runs first, then the quick ones, and then those that trigger the guard most often for
+    their cost, up to a total of `seconds`.
     """
     relevant = [trial for trial in trials if guard.name in trial.triggered]
     if not relevant:
         return Verdict.NOT_TRIGGERED, ""
-    relevant.sort(key=lambda trial: (trial.name != favorite, trial.seconds / trial.triggered[guard.name]))
+    relevant.sort(
+        key=lambda trial: (trial.name != favorite, trial.seconds > _QUICK, trial.seconds / trial.triggered[guard.name])
+    )
     chosen = []
     for trial in relevant:
         if seconds > 0:

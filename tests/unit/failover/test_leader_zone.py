@@ -104,3 +104,7 @@ def test_attempts_are_forgotten_after_a_promotion_or_a_long_time():
     assert required_wait(observed(moves), 3 * MAX_WAIT, follows_promotion=False) == USUAL_WAIT
     promoted = observed(moves | Metadata.promotion_count.to(1))
     assert required_wait(promoted, 1, follows_promotion=True) == WAIT_AFTER_PROMOTION
+
+
+def test_nothing_moves_once_the_leadership_is_lost():
+    assert nearer_voters(observed(), [replace(LEADER, leader=False), NEAR, FAR], 100) == []

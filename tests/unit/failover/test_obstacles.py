@@ -38,6 +38,7 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, reported_candidates, server_health, warnings
 from kingbus_node.failover.protection import Reason, why_stranger
 from kingbus_node.failover.read_decisions import why_no_reads
+from kingbus_node.failover.rejoin_decisions import is_taken_over
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.store.metadata import (
     Boot,
@@ -224,3 +225,9 @@ def test_replica_with_damaged_replication_files_is_told_to_rejoin():
     damaged = replica_status(upstream=replace(UPSTREAM, is_damaged=True))
     seen = observation({DB1: source_status(), DB2: damaged})
     assert "`kingbus source rejoin db2:3306`" in "".join(map(str, seen.obstacles()[DB2]))
+
+
+def test_replica_that_a_crash_has_stopped_is_not_left_to_the_administrator():
+    stopped = replace(UPSTREAM, running=False, receiver=Receiver.STOPPED)
+    assert is_taken_over(observation(), DB2, stopped)
+    assert not is_taken_over(observation(), DB2, replace(stopped, is_damaged=True))

@@ -255,3 +255,9 @@ def test_rejoin_warns_when_it_takes_unsafe_threads_away(leader, monkeypatch, cap
     monkeypatch.setattr(rejoin, "plan_set_up", lambda *_: change)
     rejoin._set_up_parallel_apply(leader, leader.observe(), DB2, leader.server)
     assert STATEMENTS.cause in caplog.text
+
+
+def test_rejoin_sends_nothing_to_a_server_that_is_set_up(leader, monkeypatch):
+    monkeypatch.setattr(rejoin, "plan_set_up", lambda *_: ParallelChange())
+    rejoin._set_up_parallel_apply(leader, leader.observe(), DB2, leader.server)
+    assert leader.server.changes == []

@@ -8,13 +8,23 @@ from dataclasses import replace
 
 import pytest
 from unit.failover.leader import Leader, member
-from unit.failover.observations import DB1, DB2, gtids, observation, replica
+from unit.failover.observations import (
+    DB1,
+    DB2,
+    RECONNECTING,
+    gtids,
+    observation,
+    replica,
+    replica_status,
+    source_status,
+)
 
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.errors import StillStopping
 from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
 from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
@@ -184,3 +194,32 @@ def test_needed_replica_behind_a_load_balancer_moves_to_the_leader_once(held, is
     for _ in range(2):
         repointer.check(leader.term, leader.observe(), DB2, leader.server.status, urgent=urgent)
     assert tried == hosts
+
+
+@pytest.mark.parametrize("obstacle", ["a rejoin is at work", "it has caught up since its poll", "failover is off"])
+def test_replica_is_left_behind_its_load_balancer(obstacle):
+    leader = Leader({}, mode="off" if obstacle == "failover is off" else "manual")
+    leader.members[1] = member("n1", reachable=False)
+    polled = leader.server.status = replace(replica("balancer", "Yes", errno=0), gtids=ServerGtids(gtids(9)))
+    leader.server.repoint = lambda address, _deadline: leader.server.changes.append(address)
+    if obstacle == "a rejoin is at work":
+        leader.repoint_lock(DB2).acquire()
+    elif obstacle == "it has caught up since its poll":
+        leader.server.status = replace(polled, gtids=ServerGtids(gtids(10)))
+    Repointer(leader).check(leader.term, leader.observe(), DB2, polled, urgent=True)
+    assert leader.server.changes == []
+
+
+def test_candidate_that_a_failover_waits_for_can_be_chosen_in_the_round_that_repoints_it(monkeypatch):
+    polls = {DB1: LastPoll(source_status(), "lost", age=5), DB2: replica("n1")}
+    leader = Leader(polls, reader=RECONNECTING)
+    leader.members[1] = member("n1", reachable=False)
+    leader.server.status = replica("n1")
+
+    def poll_meanwhile(_seconds):
+        leader._monitor.polls[DB2] = LastPoll(replica_status(), at=runtime.monotonic())
+
+    monkeypatch.setattr("kingbus_node.failover.repoint.repoint", lambda *_, **__: None)
+    monkeypatch.setattr(runtime, "sleep", poll_meanwhile)
+    Repointer(leader).check(leader.term, leader.observe(), DB2, leader.server.status, urgent=False)
+    assert leader.observe().promotable() == [DB2]

@@ -19,8 +19,10 @@ from unit.failover.observations import (
     gtids,
     observation,
     replica_status,
+    with_failover,
 )
 
+from kingbus_node.api.failover import AutomaticRejoin, RejoinState
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.loader import ConfigError
@@ -35,6 +37,7 @@ from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.lost_region import errant_in_log, has_taken_over, rewound_servers
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.protection import mark_remedy, rebuild_command
+from kingbus_node.failover.rejoin_decisions import decide_rejoin
 from kingbus_node.failover.standby import (
     choose_target,
     event_changes,
@@ -211,7 +214,7 @@ def test_suggested_commands_name_a_server_that_has_the_tables():
     assert f"--from {OLD}" in str(rebuild_command(DB1, of_server))
     assert "--from HOST:PORT --source-defaults-file" in str(rebuild_command(DB1, of_cluster))
     assert "--source-defaults-file" in str(mark_remedy(DB1, Mark.DIFFERS, of_cluster))
-    assert "--source-defaults-file" not in str(mark_remedy(DB1, Mark.DIFFERS, of_server))
+    assert str(mark_remedy(DB1, Mark.DIFFERS, of_server)) == str(Mark.DIFFERS.remedy(DB1))
 
 
 @pytest.mark.parametrize(("server_ids", "skipping"), [(["2"], [str(DB1)]), (["7"], [])])
@@ -251,3 +254,12 @@ def test_gtids_prove_a_rewind_only_until_the_next_takeover(last_promotion, rewou
     metadata = Metadata.unrewound.to(Unrewound(4, [str(DB1)], []))
     metadata |= Metadata.last_promotion.to(FinishedPromotion(last_promotion, str(OLD), str(DB2), 1))
     assert rewound_servers(ready(metadata=metadata)) == rewound
+
+
+def test_standby_of_a_cluster_does_not_rewind_a_server_that_it_could_not_compare():
+    metadata = OF_CLUSTER | Metadata.known_sources.to({"2": KnownSource(replica_status().identity.key, str(DB1))})
+    metadata |= Metadata.rejoins.to({str(DB1): AutomaticRejoin(RejoinState.WAITING, 1, 0)})
+    seen = standby({DB1: replica_status(upstream=None, marks=(Mark.NOT_COMPARED,))}, metadata)
+    decision = decide_rejoin(with_failover(seen, rejoin="rewind"), DB1, 0)
+    assert decision.action is None
+    assert "--against" in str(decision.advice)

@@ -322,3 +322,8 @@ def test_running_rewind_does_not_restart_replication_that_was_stopped(provisioni
     with pytest.raises(CommandRejected, match="stopped"):
         rewind.rejoin(provisioning=provisioning)
     assert rejoined == [CLEAN, replica_status()]
+
+
+def test_server_that_is_listed_again_waits_for_a_manual_rejoin():
+    left = replace(DUE, state=LEFT, was_unlisted=True)
+    assert decide_rejoin(seen(CLEAN, "manual", left), DB2, NOW).state is WAITING
