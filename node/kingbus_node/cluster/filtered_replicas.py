@@ -51,15 +51,18 @@ class Doubt(StrEnum):
         return f"may lack rows, because {_CAUSES[self]}"
 
     def describe(self, server: object, source: object) -> Message:
-        """Return the reason and its remedy, to follow the server's name."""
+        """Return the reason and its advice, to follow the server's name."""
+        return Message(f"{self.reason}. ", self.advice(server, source))
+
+    def advice(self, server: object, source: object) -> Message:
         verify = suggest("replicas verify", server, "--clear-mark")
         rebuild = suggest("source rejoin", server, "--rebuild", "--from", source)
         if self is Doubt.DIFFERS:
-            return Message(f"{self.reason}. Rebuild it with ", rebuild, ", or repair it and run ", verify)
+            return Message("Rebuild it with ", rebuild, ", or repair it and run ", verify)
         if self is Doubt.IMPORT:
             alternative = Message("If you have loaded the same dump on both servers, run ", verify, " instead")
-            return Message(f"{self.reason}. When the import has finished, run ", rebuild, ". ", alternative)
-        comparison = Message(f"{self.reason}. To compare it with the source, run ", verify)
+            return Message("When the import has finished, run ", rebuild, ". ", alternative)
+        comparison = Message("To compare it with the source, run ", verify)
         if self is Doubt.PARALLEL_APPLY:
             others = "A source that was promoted, and backups of a candidate, may be affected too"
             return Message(comparison, f". {others}: see docs/tasks/upgrade.md#rows-after-parallel-apply")
@@ -87,16 +90,19 @@ class Filtered:
     user: str
     is_recorded: bool
 
-    def describe(self, remedy: Text) -> Text:
-        """Return a refusal, which follows the server's name. `remedy` is for one that has already missed rows."""
+    @property
+    def reason(self) -> str:
+        """The evidence, to follow the server's name."""
         if not self.is_recorded:
-            return f"is set up as a filtered replica: its user {self.user} has a table filter. Give it another user"
-        return Message(
-            f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows. ",
-            remedy,
-            ". If its data was replaced since, run ",
-            suggest("replicas forget", self.replica, "--filtered"),
-        )
+            return f"is set up as a filtered replica: its user {self.user} has a table filter"
+        return f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows"
+
+    def advice(self, remedy: Text) -> Text:
+        """Return what to do. `remedy` is for a server that has already missed rows."""
+        if not self.is_recorded:
+            return "Give it another user"
+        forget = suggest("replicas forget", self.replica, "--filtered")
+        return Message(remedy, ". If its data was replaced since, run ", forget)
 
 
 def replica_id(identity: str) -> str:

@@ -19,6 +19,8 @@ def failover_seconds(seen: Observation) -> float | None:
     """Return the expected pause in writes. None if no candidate can be promoted, or if its speed is unknown.
 
     In manual mode, the pause is counted from the command. In automatic mode, a manual-only candidate does not count.
+    The estimate is too low if the backlog holds larger transactions than the last ones, and too high if the candidate
+    shares its processors with the source.
     """
     if not seen.manages_source:
         return None

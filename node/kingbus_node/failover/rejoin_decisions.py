@@ -29,9 +29,9 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.server_text import cut_older_text
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.suggestions import suggest
 
 _MAX_RETRY_DELAY: Final = 300

@@ -31,7 +31,7 @@ def test_problem_is_one_line(cause, advice, expected):
 
 def test_command_stays_typed_inside_another_error():
     inner = OperationError("db1 is the source", Reason.IN_USE, advice=Message("See ", STATUS))
-    outer = OperationError("cannot retire db1", cause=inner)
+    outer = OperationError("cannot retire db1", Reason.LOGIN, cause=inner)
     assert outer.problem.cause.code == Reason.IN_USE
     assert Message("Error: ", outer).commands == [STATUS]
     assert (

@@ -57,9 +57,7 @@ class Reason(StrEnum):
 class OperationError(ProblemError):
     """A refusal or a failure. `reason` is its problem's code."""
 
-    def __init__(
-        self, summary: Text, reason: Reason = Reason.OTHER, *, cause: AnyCause = "", advice: Text = ""
-    ) -> None:
+    def __init__(self, summary: Text, reason: Reason, *, cause: AnyCause = "", advice: Text = "") -> None:
         super().__init__(summary, code=reason, cause=cause, advice=advice)
         self.reason = reason
 

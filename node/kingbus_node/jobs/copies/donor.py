@@ -82,11 +82,11 @@ def _refuse_doubtful_data(donor: DbaSession, cluster: ClusterView) -> None:
     if command := unfinished_command(donor):
         raise unfinished_error(command, name, advice="Use another server")
     if filtered := cluster.find_filtered(donor):
-        raise OperationError(Message(f"{name} ", filtered.describe("Use another server")), Reason.FILTERED)
+        raise OperationError(f"{name} {filtered.reason}", Reason.FILTERED, advice=filtered.advice("Use another server"))
     cluster.refuse_doubted_source(donor)
     if doubt := cluster.find_doubt(donor):
-        cause = Message("it ", doubt.describe(name, cluster.source))
-        raise OperationError(f"{name} must not be copied", Reason.DIFFERS, cause=cause)
+        advice = doubt.advice(name, cluster.source)
+        raise OperationError(f"{name} must not be copied", Reason.DIFFERS, cause=f"it {doubt.reason}", advice=advice)
 
 
 def check_gtids(server: DbaSession, cluster: ClusterView, gtids: ExecutedSet) -> History:

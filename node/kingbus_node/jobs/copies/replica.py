@@ -183,8 +183,8 @@ class NewReplica:
         """Wait for a server that already replicates from the cluster, and report its marks. Refuse a filtered one."""
         session = self._session
         if filtered := self._cluster.find_filtered(session):
-            problem = filtered.describe("To make it a full replica, empty it first")
-            raise OperationError(Message(f"{session.address} ", problem), Reason.FILTERED)
+            advice = filtered.advice("To make it a full replica, empty it first")
+            raise OperationError(f"{session.address} {filtered.reason}", Reason.FILTERED, advice=advice)
         self._set_up_applier()
         self.lag = catch_up(session, self._cluster)
         session.after_changes(self._set_up_applier)

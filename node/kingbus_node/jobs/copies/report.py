@@ -16,8 +16,8 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.journal import Attachment
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Text
-from kingbus_node.util.stored_messages import read_message
 
 MAX_DIFFERENCES: Final = 100
 """The number of differences that a report keeps. The server's mark lists all tables."""

@@ -360,7 +360,9 @@ class _Addition:
             return _Contents.UNWANTED
         # A server that has replicated through a table filter may lack data, so it must not become the source.
         if filtered := cluster.find_filtered(session):
-            raise OperationError(Message(f"{self._server} ", filtered.describe("Empty it first")), Reason.FILTERED)
+            raise OperationError(
+                f"{self._server} {filtered.reason}", Reason.FILTERED, advice=filtered.advice("Empty it first")
+            )
         if channels:
             self._refuse_unpromotable(channels)
         # The GTIDs of MySQL and MariaDB cannot be compared. ``source prepare`` later refuses the other flavor.

@@ -100,9 +100,9 @@ def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collec
         unfinished = command.suggestion
         raise OperationError(Message(unfinished, " has not finished on it"), Reason.UNFINISHED)
     if filtered := cluster.find_filtered(session):
-        raise OperationError(Message("it ", filtered.describe("Use another server")), Reason.FILTERED)
+        raise OperationError(f"it {filtered.reason}", Reason.FILTERED, advice=filtered.advice("Use another server"))
     if doubt := cluster.find_doubt(session):
-        raise OperationError(Message("it ", doubt.describe(session.address, cluster.source)), Reason.DIFFERS)
+        raise OperationError(f"it {doubt.reason}", Reason.DIFFERS, advice=doubt.advice(session.address, cluster.source))
     goal = cluster.goal(read_data_position(session))  # fixed, so that a busy replica can reach it
     if not session.wait_until(lambda: has_reached(read_data_position(session), goal), _CATCH_UP_WAIT):
         raise OperationError(f"it has not caught up within {_CATCH_UP_WAIT:g} s", Reason.POSITION)

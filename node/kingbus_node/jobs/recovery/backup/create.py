@@ -329,7 +329,9 @@ def check_gtids(
             advice="Check --from and archive.url",
         )
     if filtered := find_filtered(end.metadata, identity.key):
-        raise OperationError(Message(f"{address} ", filtered.describe("Use another server")), Reason.FILTERED)
+        raise OperationError(
+            f"{address} {filtered.reason}", Reason.FILTERED, advice=filtered.advice("Use another server")
+        )
     may_be_source = is_writable and not is_replica  # the archive may not have its promotion yet
     if not may_be_source and find_doubt(end.metadata, identity.key):
         raise OperationError(

@@ -11,8 +11,8 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.jobs.copies.journal import Command, CommandRecord
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.typed_json import encode
 
 

@@ -1,4 +1,8 @@
-"""A column's type, from SQL or from a table map, and the table map for such types. No I/O."""
+"""A column's type, from SQL or from a table map, and the table map for such types. No I/O.
+
+Changed columns are always refused in a table with a VECTOR or COMPRESSED column. So is a redefined ENUM or SET whose
+members the server cannot show, such as emoji, and on MySQL 5.7 a binary member that is not text.
+"""
 
 from __future__ import annotations
 

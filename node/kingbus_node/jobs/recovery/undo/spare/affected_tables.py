@@ -27,6 +27,7 @@ from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
 
 _UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
+"""Only the first MiB of a statement is searched for these functions."""
 _PROGRAMS: Final = (
     "SELECT ROUTINE_TYPE, ROUTINE_SCHEMA, ROUTINE_NAME FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA",
     "SELECT 'TRIGGER', TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA",

@@ -52,8 +52,8 @@ from kingbus_node.jobs.recovery.undo.spare.restore import (
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.stored_messages import read_message
 from kingbus_node.util.threads import in_thread
 
 MAX_COMPARED: Final = 100
