@@ -87,10 +87,14 @@ class HandOverCommand:
         """Run the promotion that makes the cluster a standby. Also return the state of its new source."""
         standby = seen.config.source.standby
         if not standby.endpoints:
-            raise CommandRejected("source.standby does not name the cluster to hand over to", advice=f"See {MOVE_PAGE}")
+            raise CommandRejected(
+                "source.standby does not name the cluster to hand over to",
+                advice="See docs/tasks/replicate-to-another-region.md#2-prepare-the-way-back",
+            )
         if standby.take_over:
             raise CommandRejected(
-                "source.standby.take_over is set, so this cluster would take over again", advice="Remove it first"
+                "source.standby.take_over is set, so this cluster would take over again",
+                advice="Remove it first. On Kubernetes, its name is standby.takeOver",
             )
         seen.require_gtids()
         running = seen.metadata.promotion

@@ -83,8 +83,11 @@ def _while_standby(leader: NodeView) -> Condition:
             STANDBY, True, "NotReady", Message("cannot take over: ", Message.join("; ", standby.obstacles))
         )
     if not standby.take_over_requested:
-        text = Message(f"to take over, make {standby.source} read-only, and run ", suggest("source take-over"))
+        # The first step depends on the kind of source, which only the leader knows.
+        first = Message(standby.waiting_for, ". Then run ") if standby.waiting_for else "to take over, run "
+        text = Message(first, suggest("source take-over"))
         return Condition(STANDBY, True, "ReadyToTakeOver", text)
     if standby.source_state == "writable":
-        return Condition(STANDBY, True, "WaitingForReadOnly", f"waiting for {standby.source} to become read-only")
+        why = standby.waiting_for or f"{standby.source} still takes writes"
+        return Condition(STANDBY, True, "WaitingForReadOnly", why)
     return Condition(STANDBY, True, "TakingOver", standby.waiting_for or f"taking over from {standby.source}")

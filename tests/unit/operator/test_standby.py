@@ -163,6 +163,14 @@ def test_rollout_of_a_standby_ends_without_a_writable_server():
     assert "db:3306 is behind" in condition(cluster.stored, "Standby")["message"]
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_condition_has_the_leaders_first_step_of_a_takeover(is_requested):
+    cluster = StandbyCluster(takeOver=is_requested)
+    cluster.state(take_over_requested=is_requested, waiting_for="hand over in the other cluster")
+    cluster.write_status()
+    assert condition(cluster.stored, "Standby")["message"].startswith("hand over in the other cluster")
+
+
 def test_requested_takeover_is_in_progress_until_it_is_done():
     cluster = StandbyCluster(takeOver=True)
     assert cluster.reasons("Reconciling") == ["NotTakenOver"]
