@@ -16,7 +16,7 @@ from support.workloads.repeating import repeating
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, connect
-from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PREPARE = "kingbus source prepare db1:3306 --candidate db2:3306 --standby-of old:3306 --standby-defaults-file old.cnf"
@@ -65,14 +65,6 @@ def add_candidate(site: Site, name: str) -> None:
         site.type(command)
 
 
-def start_reader(site: Site, pool, release: str) -> Server:
-    """Start a replica that reads the whole log from the cluster."""
-    reader = pool.server(release)
-    password = (site.shell.directory / "cluster/repl.password").read_text().strip()
-    replicate(reader, Upstream(3306, password=password, host=f"{site.shell.network}1"))
-    return reader
-
-
 def insert(server: Server, value: int) -> None:
     with closing(connect(server.port, user="app", password="writes")) as application:
         application.query(f"INSERT INTO shop.t VALUES ({value})")
@@ -111,9 +103,10 @@ def test_database_moves_under_a_writer_and_then_fails_over(site: Site, pool, old
         site.prepare(PREPARE)
         first, second = (line for line in site.output.splitlines() if line.startswith("    kingbus candidates add"))
         set_up(site, nodes)
-        reader = start_reader(site, pool, new_release)
         site.type(first)
         site.type(f"{second} --method dump")  # a clone of db1 would need a service manager to restart db2
+        reader = pool.server(new_release)
+        site.type(f"kingbus replicas add 127.0.0.1:{reader.port} --from db1:3306 --method dump")
         old.sql("DROP USER kingbus")
         refused(site, "kingbus source take-over")
         old.sql("SET GLOBAL read_only = ON")
