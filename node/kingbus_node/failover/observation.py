@@ -232,7 +232,9 @@ class Observation:
         own_id = self.config.serve.server_id
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
-        return None if found is None else found.describe(Message("Run ", rebuild_command(endpoint, self.state)))
+        if found is None:
+            return None
+        return Message(f"{found.reason}. ", found.advice(Message("Run ", rebuild_command(endpoint, self.state))))
 
     def sign_of_drift(self, endpoint: Address, status: PolledServer) -> Doubt | None:
         """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""
