@@ -133,3 +133,9 @@ def test_newest_transaction_is_trusted_only_on_a_replica_that_was_seen_without_i
     world.sleep(4)
     assert world.controller.topology.observe().status(world.db2.address) is not None
     assert not has_applied_newest()
+
+
+@simulated()
+def test_nodes_keep_no_session_at_a_source_that_only_a_command_replaces(world):
+    world.set_waits()
+    assert [node.controller.source_watch.host_silence(world.db1.address) for node in world.nodes] == [None] * 3

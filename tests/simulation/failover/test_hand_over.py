@@ -11,7 +11,7 @@ from kingbus_node.api.standby import Takeover
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.failover.steps import Stage
 from kingbus_node.store.cluster_role import ClusterRole, Role
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.metadata import Metadata, Promotion
 
 from .external import Primary
 from .scripting import BOTH, simulated
@@ -51,6 +51,7 @@ def test_source_stays_fenced_until_the_successor_has_taken_over_and_then_rejoins
     assert (world.route, world.db1.is_fenced, world.db1.channel) == (None, True, None)
     assert set(world.db1.binlog) == set(world.external.binlog)
     assert "db1:3306" not in world.metadata.read_route.servers
+    assert "rebuild" not in str(world.controller.outlook().servers[0].read_obstacle)
     assert world.hand_over().already_done
 
     world.external.take_over()
@@ -84,6 +85,16 @@ def test_cluster_that_never_was_a_standby_cannot_take_over(world):
     with refused("conflict", naming="move-a-database.md"):
         world.take_over("db2:3306")
     assert_unchanged(world)
+
+
+@in_primary()
+def test_request_for_a_takeover_that_has_already_happened_promotes_nothing(world):
+    world.crash(world.external)
+    world.crash(world.db1)
+    world.sleep()
+    world.record(Metadata.promotion.to(Promotion(1, "db2:3306", OTHER, accept_loss=True, is_takeover=True)))
+    world.wait(lambda: world.metadata.promotion is None)
+    assert world.source is world.db1
 
 
 @in_primary()

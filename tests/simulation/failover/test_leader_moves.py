@@ -104,3 +104,19 @@ def test_failing_transfer_is_repeated_ever_more_slowly(world):
     world.wait(lambda: len(attempts) == 3, 70)
     first, second, third = attempts
     assert (second - first >= 10, third - second >= 40) == (True, True)
+
+
+@simulated()
+def test_leadership_stays_if_the_source_has_moved_while_the_node_was_asked(world):
+    spread(world)
+    near = world.nodes[1]
+
+    def agree_late(_source):
+        world.run("source promote db1:3306")
+        return True
+
+    near._handlers["would_lead"] = agree_late
+    world.run("source promote db2:3306")
+    world.wait(lambda: world.route is world.db1)
+    world.sleep(1)
+    assert elections(world) == 0

@@ -27,8 +27,9 @@ HARMLESS = {
     "observation.py for_status: if not any((poll.outdated for poll in self.polls.values()))": "a fast path",
     "history.py open_rejoins: if running is None and last is None": "a fast path",
     "drain.py _make_durable: if not status.has_lossy_flush and (not must_sync_binlog)": "a fast path",
+    "leader_mover.py _run_round: if not source_zone(self._topology.config, self._topology.metadata)": "a fast path",
     "controller.py _run_promotion: if promotion is None": "narrows a type",
-    "promotion.py _has_recovered: if failed is None": "narrows a type",
+    "promotion.py _has_recovered: if failed is None or self._topology.is_standby": "narrows a type, and a fast path",
 }
 """The early returns that change no result. They are reported, but do not fail the run."""
 

@@ -153,3 +153,7 @@ def test_status_announces_the_shorter_wait_after_a_crash():
     seen = observed({DB2: replica_status()}, mode="automatic", crashed_after=1)
     found = next_failover(replace(seen, reader=RECONNECTING), None)
     assert found.text.endswith("if the source answers no poll for 100 s, or 1 s after a crash")
+
+
+def test_no_duration_is_promised_while_the_candidates_lag_is_unknown():
+    assert failover_seconds(observed({DB2: LastPoll(replica_status(5), backlog=Backlog(5))})) is None

@@ -37,7 +37,7 @@ from kingbus_node.failover.faults import (
 )
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Found, HostSilence, Outage
-from kingbus_node.failover.outlook import next_failover, protection
+from kingbus_node.failover.outlook import next_failover, protection, warnings
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.store.metadata import Metadata, Probation, Writable
@@ -225,3 +225,9 @@ def test_crashed_source_keeps_its_address_only_if_it_starts_fenced_and_is_about_
 def test_candidate_begins_no_probe_that_would_delay_its_promotion(crashed_for, candidate):
     seen = lost(Found.NO_SERVER, seconds=2, outage=None, crashed_for=crashed_for)
     assert probing_candidate(with_failover(seen, crashed_after=2)) == candidate
+
+
+@pytest.mark.parametrize(("mode", "is_warned"), [("automatic", True), ("manual", False)])
+def test_proxy_is_a_warning_only_where_it_costs_a_short_wait(mode, is_warned):
+    seen = with_failover(watched(is_behind_proxy=True), mode=mode, crashed_after=2)
+    assert any("proxy" in str(warning) for warning in warnings(seen)) is is_warned

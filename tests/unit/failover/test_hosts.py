@@ -109,3 +109,18 @@ def test_node_publishes_whether_it_is_a_pod(monkeypatch, service):
     evidence = node_evidence(Address("kb1", 7401), Place(), own_info(), is_leader=False)
     assert evidence.is_pod == bool(service)
     assert evidence.hostname
+
+
+def test_unreported_pod_does_not_get_the_host_of_one_with_the_same_kernel():
+    """The Kubernetes nodes of a test cluster can be containers on one machine."""
+    reported = node("db-0.db", "db-0", "1", pod=True, stated=Place("worker-0"))
+    assert hosts([reported, PODS[1]]) == ["worker-0", ""]
+
+
+def test_observed_host_does_not_get_a_name_that_is_stated_for_another():
+    assert hosts([node("10.0.0.1", "a", "1", stated=Place("b")), THREE[1]]) == ["b", "10.0.0.2"]
+
+
+def test_zone_of_one_member_holds_for_all_on_its_stated_host():
+    nodes = [node("kb1", "a", "1", stated=Place("pm1", "east")), node("kb2", "b", "2", stated=Place("pm1"))]
+    assert hosts(nodes, ("db1", "b", "10.0.0.9", Place(zone="west"))) == ["pm1", "pm1", "b"]

@@ -26,9 +26,10 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
+from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -223,3 +224,20 @@ def test_candidate_that_a_failover_waits_for_can_be_chosen_in_the_round_that_rep
     monkeypatch.setattr(runtime, "sleep", poll_meanwhile)
     Repointer(leader).check(leader.term, leader.observe(), DB2, leader.server.status, urgent=False)
     assert leader.observe().promotable() == [DB2]
+
+
+@pytest.mark.parametrize(("promotion", "repointed"), [(None, [DB2]), (Promotion(1, str(DB2), str(DB1)), [])])
+def test_new_leader_repoints_a_candidate_at_once_unless_a_promotion_may_be_changing_it(
+    monkeypatch, promotion, repointed
+):
+    polls = {DB1: LastPoll(source_status(), "lost", age=5), DB2: replica("n1")}
+    leader = Leader(polls, metadata=Metadata.promotion.to(promotion), reader=RECONNECTING)
+    leader.members[1] = member("n1", reachable=False)
+    leader.server.status = replica("n1")
+    leader.outdate = lambda _endpoint: None  # or it would wait for the next poll
+    tried = []
+    monkeypatch.setattr(
+        "kingbus_node.failover.repoint.repoint", lambda _topology, _term, at, *_, **__: tried.append(at)
+    )
+    TopologyReconciler(leader, leader.ingest, None).repoint_for_failover(leader.term)
+    assert tried == repointed

@@ -24,7 +24,7 @@ from kingbus_node.failover.placement import placement
 from kingbus_node.failover.survival import Duty, Participant, judge
 
 
-def judged(voters, servers="", mode="automatic", down=""):
+def placed(voters, servers="", mode="automatic", down=""):
     """Each word is a member's `host` or `host/zone`, and `?` an unknown host. The first server is the source."""
     duties = [(f"kb{n}", Duty.VOTER, word) for n, word in enumerate(voters.split(), 1)]
     duties += [(f"db{n}", Duty.CANDIDATE if n > 1 else Duty.SOURCE, word) for n, word in enumerate(servers.split(), 1)]
@@ -33,61 +33,71 @@ def judged(voters, servers="", mode="automatic", down=""):
         host, _, zone = word.replace("?", "").partition("/")
         member = PlacedMember(name, name, "node" if duty is Duty.VOTER else "server", host, zone)
         participants.append(Participant(member, duty, name not in down))
-    return judge(participants, mode)
+    return participants, mode
+
+
+def judged(*args, **options):
+    return judge(*placed(*args, **options))
 
 
 CASES = [
-    (judged("a/e b/w c/n", "a/e b/w"), "zone", False, "writes go on after the loss of any one zone"),
-    (judged("?/e ?/w ?/n", "?/e ?/w"), "zone", False, "writes go on after the loss of any one zone"),
-    (judged("a b c", "a b"), "host", False, "writes go on after the loss of any one host"),
-    (judged("a b c", "a b", "manual"), "host", False, "any one host, but a lost source needs a promotion by hand"),
-    (judged("a b c", mode="off"), "host", False, "keep their quorum after the loss of any one host, but do not"),
-    (judged("a/e b/e c/e", "a/e b/e"), "host", False, "any one host. All are in zone e"),
-    (judged("a/e b/w c", "a/e b/w"), "host", False, "any one host. No zone is known for kb3"),
-    (judged("a/e b/e c/w", "a/e c/w"), "host", True, "zone e would stop writes: it has 2 of 3 voters. Any one"),
-    (judged("a a b", "a b"), "process", True, "the loss of host a would stop writes: it has 2 of 3 voters"),
-    (judged("a a b", mode="off"), "process", True, "the loss of host a would stop replication"),
-    (judged("a b c", "d d"), "process", True, "host d would stop writes: it has the source and every candidate"),
-    (judged("a a b b", "a b"), "process", True, "it has 2 of 4 voters. So would the loss of b"),
-    (judged("a a b b c", "a b"), "host", False, "any one host"),
-    (judged("a b c", "d"), "nothing", True, "the loss of host d would stop writes: it has the source"),
-    (judged("a a a", "a a"), "process", False, "all nodes and servers are on one host"),
-    (judged("a", mode="off"), "nothing", False, "all nodes are on one host"),
-    (judged("a a a", "? ?"), "process", False, "it has 3 of 3 voters. No host is known for db1, db2"),
-    (judged("a b ?", "a b"), "unknown", False, "may stop writes: no host is known for kb3"),
-    (judged("? ? ?", "? ?"), "unknown", False, "no host is known for kb1, kb2, kb3 and 2 more"),
-    (judged("a b c", "a b ?"), "host", False, "any one host"),
-    (judged("a b c", "a b", down="kb3"), "nothing", False, "while kb3 is down, the loss of kb1 or kb2 would stop"),
-    (judged("a b c", "a b", down="db2"), "nothing", False, "while db2 cannot be promoted, the loss of db1 would"),
-    (judged("a b c", "a b c", down="kb1 db2 db3"), "nothing", False, "and db3 cannot be promoted, the loss of kb2, "),
-    (judged("a b c", "a b", down="db1 db2"), "nothing", False, "the cluster cannot take writes"),
-    (judged("a b c", "a a b", down="db3"), "process", False, "the loss of host a would stop writes"),
-    (judged("a/e b/w c/n", "a/e b/e c/n", down="db3"), "host", False, "promoted, the loss of zone e would stop"),
-    (judged("a a b", "a b", down="kb3"), "nothing", True, "the loss of host a would stop writes"),
+    (placed("a/e b/w c/n", "a/e b/w"), "zone", False, "writes go on after the loss of any one zone"),
+    (placed("?/e ?/w ?/n", "?/e ?/w"), "zone", False, "writes go on after the loss of any one zone"),
+    (placed("a b c", "a b"), "host", False, "writes go on after the loss of any one host"),
+    (placed("a b c", "a b", "manual"), "host", False, "any one host, but a lost source needs a promotion by hand"),
+    (placed("a b c", mode="off"), "host", False, "keep their quorum after the loss of any one host, but do not"),
+    (placed("a/e b/e c/e", "a/e b/e"), "host", False, "any one host. All are in zone e"),
+    (placed("a/e b/w c", "a/e b/w"), "host", False, "any one host. No zone is known for kb3"),
+    (placed("a/e b/e c/w", "a/e c/w"), "host", True, "zone e would stop writes: it has 2 of 3 voters. Any one"),
+    (placed("a a b", "a b"), "process", True, "the loss of host a would stop writes: it has 2 of 3 voters"),
+    (placed("a a b", mode="off"), "process", True, "the loss of host a would stop replication"),
+    (placed("a b c", "d d"), "process", True, "host d would stop writes: it has the source and every candidate"),
+    (placed("a a b b", "a b"), "process", True, "it has 2 of 4 voters. So would the loss of b"),
+    (placed("a a b b c", "a b"), "host", False, "any one host"),
+    (placed("a b c", "d"), "nothing", True, "the loss of host d would stop writes: it has the source"),
+    (placed("a a a", "a a"), "process", False, "all nodes and servers are on one host"),
+    (placed("a", mode="off"), "nothing", False, "all nodes are on one host"),
+    (placed("a a a", "? ?"), "process", False, "it has 3 of 3 voters. No host is known for db1, db2"),
+    (placed("a b ?", "a b"), "unknown", False, "may stop writes: no host is known for kb3"),
+    (placed("? ? ?", "? ?"), "unknown", False, "no host is known for kb1, kb2, kb3 and 2 more"),
+    (placed("a b c", "a b ?"), "host", False, "any one host"),
+    (placed("a b c", "a b", down="kb3"), "nothing", False, "while kb3 is down, the loss of kb1 or kb2 would stop"),
+    (placed("a b c", "a b", down="db2"), "nothing", False, "while db2 cannot be promoted, the loss of db1 would"),
+    (placed("a b c", "a b c", down="kb1 db2 db3"), "nothing", False, "and db3 cannot be promoted, the loss of kb2, "),
+    (placed("a b c", "a b", down="db1 db2"), "nothing", False, "the cluster cannot take writes"),
+    (placed("a b c", "a a b", down="db3"), "process", False, "the loss of host a would stop writes"),
+    (placed("a/e b/w c/n", "a/e b/e c/n", down="db3"), "host", False, "promoted, the loss of zone e would stop"),
+    (placed("a a b", "a b", down="kb3"), "nothing", True, "the loss of host a would stop writes"),
 ]
 
 
-@pytest.mark.parametrize(("found", "survives", "is_at_risk", "words"), CASES, ids=[case[3] for case in CASES])
-def test_largest_survived_loss_and_its_summary(found, survives, is_at_risk, words):
+@pytest.mark.parametrize(("cluster", "survives", "is_at_risk", "words"), CASES, ids=[case[3] for case in CASES])
+def test_largest_survived_loss_and_its_summary(cluster, survives, is_at_risk, words):
+    found = judge(*cluster)
     assert (found.survives, found.is_at_risk) == (survives, is_at_risk)
     assert words in found.summary
 
 
+def test_cluster_without_zones_is_told_nothing_about_them():
+    assert "zone" not in judged("a b c", "a b").summary
+
+
 @pytest.mark.parametrize(
-    ("found", "advice"),
+    ("cluster", "advice"),
     [
-        (judged("a a b", "a a c"), "Move kb2 to a host that has no voter"),
+        (placed("a a b", "a a c"), "Move kb2 to a host that has no voter"),
         (
-            judged("a a b", "a a"),
+            placed("a a b", "a a"),
             "Move kb2 to a host that has no voter, and move db2 to another host. That needs a third host",
         ),
-        (judged("a a a", "a b"), "Move kb2, kb3 to hosts that have no voter. That needs a third host"),
-        (judged("a", "a b"), "Add nodes until three hosts have a voter each"),
-        (judged("a b c", "a"), "Add a candidate on another host"),
-        (judged("a/e b/e c/w", "a/e c/w"), "Move kb2 to a zone that has no voter. That needs a third zone"),
+        (placed("a a a", "a b"), "Move kb2, kb3 to hosts that have no voter. That needs a third host"),
+        (placed("a", "a b"), "Add nodes until three hosts have a voter each"),
+        (placed("a b c", "a"), "Add a candidate on another host"),
+        (placed("a/e b/e c/w", "a/e c/w"), "Move kb2 to a zone that has no voter. That needs a third zone"),
     ],
 )
-def test_advice_says_what_to_move(found, advice):
+def test_advice_says_what_to_move(cluster, advice):
+    found = judge(*cluster)
     assert found.advice == advice
 
 
