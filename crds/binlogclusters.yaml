@@ -164,14 +164,13 @@ spec:
                           default: 3306
                         priority:
                           description: 'With failover: of the servers that are equally up to date, the one with the highest
-                            priority is promoted. Default: 0. Images of earlier releases do not accept it.'
+                            priority is promoted. Default: 0.'
                           type: integer
                           minimum: -1000
                           maximum: 1000
                           format: int64
                         manualOnly:
-                          description: 'With failover: promote this server only if `kingbus source promote` names it. Images
-                            of earlier releases do not accept it.'
+                          description: 'With failover: promote this server only if `kingbus source promote` names it.'
                           type: boolean
                       required:
                       - host
@@ -221,8 +220,7 @@ spec:
                       fieldPath: .usernameKey
                   publicKeys:
                     description: The RSA public keys (MySQL's public_key.pem) of all servers that the endpoints can lead to.
-                      They replace the Secret's publicKey. Adding the first or removing the last restarts pods of an earlier
-                      release.
+                      They replace the Secret's publicKey.
                     type: array
                     maxItems: 32
                     items:
@@ -382,7 +380,7 @@ spec:
                         default: 'Off'
                       candidates:
                         description: Servers that can be promoted to source. They replicate from this cluster. Changes restart
-                          only pods of an earlier release.
+                          no pod.
                         type: array
                         maxItems: 15
                         items:
@@ -403,14 +401,13 @@ spec:
                               default: 3306
                             priority:
                               description: 'With failover: of the servers that are equally up to date, the one with the highest
-                                priority is promoted. Default: 0. Images of earlier releases do not accept it.'
+                                priority is promoted. Default: 0.'
                               type: integer
                               minimum: -1000
                               maximum: 1000
                               format: int64
                             manualOnly:
-                              description: 'With failover: promote this server only if `kingbus source promote` names it.
-                                Images of earlier releases do not accept it.'
+                              description: 'With failover: promote this server only if `kingbus source promote` names it.'
                               type: boolean
                           required:
                           - host
@@ -422,8 +419,7 @@ spec:
                             message: 'host must not include a port: set the field port instead'
                             fieldPath: .host
                       readReplicas:
-                        description: Servers that are managed like candidates and take reads, but are never promoted. Images
-                          of earlier releases do not accept it.
+                        description: Servers that are managed like candidates and take reads, but are never promoted.
                         type: array
                         maxItems: 15
                         items:
@@ -453,13 +449,13 @@ spec:
                             fieldPath: .host
                       maxReadLag:
                         description: 'How far a replica may be behind the log before it leaves the Service <name>-read. Default:
-                          10s. Images of earlier releases do not accept it.'
+                          10s.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                       readFromSource:
                         description: 'Whether the Service <name>-read leads to the source while no replica takes reads. Default:
-                          true. Images of earlier releases do not accept it.'
+                          true.'
                         type: boolean
                       revision:
                         description: Raised by `kubectl kingbus candidates`. While it is set, the lists of servers can change
@@ -475,27 +471,26 @@ spec:
                         default: 10s
                       crashedAfter:
                         description: 'How long to wait instead if the source''s process has crashed, such as 1s or 500ms.
-                          Default: the value of after. Images of earlier releases do not accept it.'
+                          Default: the value of after.'
                         type: string
                         pattern: ^([0-9]+(ms|s|m|h|d|w))+$
                         maxLength: 24
                       hostDownAfter:
                         description: 'How long to wait instead if the source''s host sends no packet at all, such as 2.5s:
-                          at least 2s. Default: only after and stalledAfter apply. It takes effect once no pod runs an earlier
-                          release.'
+                          at least 2s. Default: only after and stalledAfter apply.'
                         type: string
                         pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                         maxLength: 24
                       stalledAfter:
                         description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
-                          failover starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.'
+                          failover starts: at least 5s. Default: 30s.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                       rejoin:
                         description: 'Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has
                           no errant transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin
-                          rewind`. Images of earlier releases accept only Manual.'
+                          rewind`.'
                         type: string
                         enum:
                         - Manual
@@ -504,8 +499,7 @@ spec:
                         default: Manual
                       purgeBinlogs:
                         description: 'Purge the oldest binlogs of each listed server that has more than this size of them,
-                          such as 2Gi, once the cluster has their transactions. Default: no purge. It takes effect once no
-                          pod runs an earlier release. Ignored with mode Off.'
+                          such as 2Gi, once the cluster has their transactions. Default: no purge. Ignored with mode Off.'
                         type: string
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         maxLength: 24
@@ -662,7 +656,7 @@ spec:
                       rejoin: Manual
                   standby:
                     description: Makes a new cluster a standby of another source. The other fields then describe its own servers,
-                      which start empty. It can be removed after the takeover. Images of earlier releases do not accept it.
+                      which start empty. It can be removed after the takeover.
                     type: object
                     properties:
                       endpoints:

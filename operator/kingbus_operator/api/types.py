@@ -208,12 +208,11 @@ class Candidate(Endpoint):
         ge=-1000,
         le=1000,
         description="With failover: of the servers that are equally up to date, the one with the highest priority is "
-        "promoted. Default: 0. Images of earlier releases do not accept it.",
+        "promoted. Default: 0.",
     )
     manual_only: bool | None = Field(
         default=None,
-        description="With failover: promote this server only if `kingbus source promote` names it. Images of earlier "
-        "releases do not accept it.",
+        description="With failover: promote this server only if `kingbus source promote` names it.",
     )
 
 
@@ -429,24 +428,20 @@ class Failover(Model):
     candidates: list[Candidate] = Field(
         default_factory=list,
         max_length=15,
-        description="Servers that can be promoted to source. They replicate from this cluster. Changes restart only "
-        "pods of an earlier release.",
+        description="Servers that can be promoted to source. They replicate from this cluster. Changes restart no pod.",
     )
     read_replicas: list[Endpoint] | None = Field(
         default=None,
         max_length=15,
-        description="Servers that are managed like candidates and take reads, but are never promoted. Images of "
-        "earlier releases do not accept it.",
+        description="Servers that are managed like candidates and take reads, but are never promoted.",
     )
     max_read_lag: Duration | None = Field(
         default=None,
-        description="How far a replica may be behind the log before it leaves the Service <name>-read. Default: 10s. "
-        "Images of earlier releases do not accept it.",
+        description="How far a replica may be behind the log before it leaves the Service <name>-read. Default: 10s.",
     )
     read_from_source: bool | None = Field(
         default=None,
-        description="Whether the Service <name>-read leads to the source while no replica takes reads. Default: true. "
-        "Images of earlier releases do not accept it.",
+        description="Whether the Service <name>-read leads to the source while no replica takes reads. Default: true.",
     )
     revision: int | None = Field(
         default=None,
@@ -460,29 +455,27 @@ class Failover(Model):
     crashed_after: ShortDuration | None = Field(
         default=None,
         description="How long to wait instead if the source's process has crashed, such as 1s or 500ms. Default: the "
-        "value of after. Images of earlier releases do not accept it.",
+        "value of after.",
     )
     host_down_after: FractionalDuration | None = Field(
         default=None,
         description="How long to wait instead if the source's host sends no packet at all, such as 2.5s: at least 2s. "
-        "Default: only after and stalledAfter apply. It takes effect once no pod runs an earlier release.",
+        "Default: only after and stalledAfter apply.",
     )
     stalled_after: Duration | None = Field(
         default=None,
         description="How long commits may stand still, or a MariaDB source may be silent, before automatic failover "
-        "starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.",
+        "starts: at least 5s. Default: 30s.",
     )
     rejoin: Rejoin = Field(
         default=Rejoin.MANUAL,
         description="Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has no errant "
-        "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`. Images of "
-        "earlier releases accept only Manual.",
+        "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`.",
     )
     purge_binlogs: Size | None = Field(
         default=None,
         description="Purge the oldest binlogs of each listed server that has more than this size of them, such as 2Gi, "
-        "once the cluster has their transactions. Default: no purge. It takes effect once no pod runs an earlier "
-        "release. Ignored with mode Off.",
+        "once the cluster has their transactions. Default: no purge. Ignored with mode Off.",
     )
     auto_fill: AutoFill | None = Field(
         default=None,
@@ -673,7 +666,7 @@ class Source(Model):
         default_factory=list,
         max_length=32,
         description="The RSA public keys (MySQL's public_key.pem) of all servers that the endpoints can lead to. They "
-        "replace the Secret's publicKey. Adding the first or removing the last restarts pods of an earlier release.",
+        "replace the Secret's publicKey.",
     )
     get_public_key: bool = Field(
         default=False,
@@ -716,7 +709,7 @@ class Source(Model):
     standby: Standby | None = Field(
         default=None,
         description="Makes a new cluster a standby of another source. The other fields then describe its own servers, "
-        "which start empty. It can be removed after the takeover. Images of earlier releases do not accept it.",
+        "which start empty. It can be removed after the takeover.",
     )
 
     @property
