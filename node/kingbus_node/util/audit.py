@@ -3,7 +3,8 @@
 The code that receives a request describes it in an `AuditEntry`, and runs it within `audited`. Code further down finds
 the entry with `current`, to send it to the leader or to name the requester.
 
-A line holds no error message and no SQL text, because both may quote a secret.
+A line holds no error message and no SQL text, because both may quote a secret. It is written when the request ends, so
+a node that is killed during a request writes none.
 """
 
 from __future__ import annotations
