@@ -131,8 +131,12 @@ class HandOverCommand:
 
     def _events_to_enable(self, source: Address, to: Address) -> list[Text]:
         """Return the advice for the source's scheduled events, which replication has disabled on a plain server."""
-        with self._topology.connect(source) as server:
-            events = list_events(server.queries, "STATUS = 'ENABLED'")
+        try:
+            with self._topology.connect(source) as server:
+                events = list_events(server.queries, "STATUS = 'ENABLED'")
+        except ServerError as error:
+            advice = "Nothing was changed. Bring it back or promote a candidate, and try again"
+            raise CommandRejected(f"the source {source} cannot be asked", cause=error, advice=advice) from error
         statements = " ".join(f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE;" for event in events)
         return [f"once {to} is writable, start the scheduled events there: {statements}"] if events else []
 

@@ -188,7 +188,7 @@ class Promotion:
     former: str
     accept_loss: bool = field(default=False, metadata={"key": "lossy"})  # even of commits that clients saw succeed
     automatic: bool = False
-    # The next three are about a standby: see `failover.takeover`. Either `former` or `to` belongs to someone else.
+    # The next three are about a standby: see `failover.role_changes`. Either `former` or `to` is someone else's.
     is_takeover: bool = field(default=False, metadata={"sparse": True})
     application_stopped: bool = field(default=False, metadata={"sparse": True})  # says the user who takes over
     is_hand_over: bool = field(default=False, metadata={"sparse": True})

@@ -157,6 +157,15 @@ def test_plain_server_that_is_behind_is_refused(world):
 
 
 @in_primary()
+def test_hand_over_to_a_plain_server_names_the_source_that_is_down(world):
+    world.sleep(0.5)
+    world.crash(world.db1)
+    with refused("conflict", naming="db1:3306"):
+        world.hand_over()
+    assert not world.metadata.settings.standby
+
+
+@in_primary()
 def test_hand_over_does_not_join_a_promotion(world):
     world.sleep(0.5)
     world.hold_back(world.db2)
