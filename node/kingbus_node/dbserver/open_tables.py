@@ -7,6 +7,7 @@ be sent while a long statement runs. One that begins in the last moment before t
 
 from __future__ import annotations
 
+import math
 import time
 from collections import defaultdict
 from typing import Final, NamedTuple
@@ -40,11 +41,12 @@ def await_flushable(server: Queries, seconds: float, table: tuple[str, str] | No
     started = time.monotonic()
     sees_sessions = read_grants(server).has("PROCESS")
     since: dict[TableUse, float] = {}
+    statements = _RunningStatements(server)
     now = started
     while True:
         since = {use: since.get(use, now) for use in _read_uses(server) if table in (None, use.table)}
         is_late = now - started > seconds / 2
-        all_brief = is_late and sees_sessions and not _has_long_statement(server)
+        all_brief = is_late and sees_sessions and not statements.has_long()
         oldest = min((use for use in since if use.token or not all_brief), key=since.__getitem__, default=None)
         if oldest is None or (now > started and now - since[oldest] <= (seconds * _TOLERATED if is_late else 0)):
             return None
@@ -54,8 +56,25 @@ def await_flushable(server: Queries, seconds: float, table: tuple[str, str] | No
         now = time.monotonic()
 
 
-def _has_long_statement(server: Queries) -> bool:
-    return any(one.statement and one.seconds > 1 and one.user != "system user" for one in read_sessions(server))
+class _RunningStatements:
+    """Follows the process list. That counts a statement's seconds from its session's SET TIMESTAMP, if there is one.
+    So a statement that was not there at an earlier look is no older than that look, whatever the list says.
+    """
+
+    def __init__(self, server: Queries) -> None:
+        self._server = server
+        self._looked_at = -math.inf
+        self._earliest_starts: dict[tuple[int, str], float] = {}
+
+    def has_long(self) -> bool:
+        """Return whether a client's statement may have run for more than a second."""
+        asked_at = time.monotonic()
+        sessions = [one for one in read_sessions(self._server) if one.statement and one.user != "system user"]
+        seconds = {(one.id, one.statement): one.seconds for one in sessions}
+        self._earliest_starts = {key: self._earliest_starts.get(key, self._looked_at) for key in seconds}
+        self._looked_at = asked_at
+        now = time.monotonic()
+        return any(min(seconds[key], now - start) > 1 for key, start in self._earliest_starts.items())
 
 
 def _read_uses(server: Queries) -> list[TableUse]:

@@ -221,6 +221,7 @@ def test_flush_waits_for_a_long_query_and_a_lock_but_not_for_brief_queries_that_
             with ExitStack() as stack:
                 for _ in range(8):
                     client = stack.enter_context(server.connect())
+                    client.query("SET TIMESTAMP = 1")  # the process list then shows each query as decades old
                     stack.enter_context(repeating(partial(client.query, "SELECT SLEEP(0.05) FROM shop.orders"), 0.01))
                 wait_until(lambda: await_flushable(connection, 1) is None, 60, "a moment for a flush")
 
