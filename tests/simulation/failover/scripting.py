@@ -167,3 +167,7 @@ def fail_statements(server, part, code=1105):
             raise QueryError(code, "the statement has failed")
 
     server.on_statement = fail
+
+
+def text_of(lines):
+    return "\n".join(map(str, lines))

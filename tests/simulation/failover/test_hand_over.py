@@ -14,8 +14,7 @@ from kingbus_node.store.cluster_role import ClusterRole, Role
 from kingbus_node.store.metadata import Metadata, Promotion
 
 from .external import Primary
-from .scripting import BOTH, simulated
-from .test_takeover import text_of
+from .scripting import BOTH, simulated, text_of
 
 in_primary = partial(simulated, world=Primary)
 OTHER = "db9:3306"

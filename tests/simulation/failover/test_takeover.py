@@ -13,7 +13,7 @@ from kingbus_node.store.cluster_role import Role
 from kingbus_node.store.metadata import Metadata, Promotion
 
 from .external import Standby
-from .scripting import BOTH, simulated
+from .scripting import BOTH, simulated, text_of
 
 in_standby = partial(simulated, world=Standby)
 OLD = "db9:3306"
@@ -35,10 +35,6 @@ def stall_reader(world):
     status = reader.status()
     reader.stop()
     reader._status = status
-
-
-def text_of(lines):
-    return "\n".join(map(str, lines))
 
 
 # The end of the writes

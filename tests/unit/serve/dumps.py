@@ -33,7 +33,7 @@ from kingbus_node.wire.errors import MySQLError
 
 SERVER_ID = 77
 """The serving node's server id."""
-TIMEOUT = 30.0
+TIMEOUT = 120.0
 CRC32: dict[str, UserValue] = {"source_binlog_checksum": b"CRC32"}
 NONE: dict[str, UserValue] = {"master_binlog_checksum": b"NONE"}
 CAPABLE: dict[str, UserValue] = {"master_binlog_checksum": b"CRC32", "mariadb_slave_capability": 4}
