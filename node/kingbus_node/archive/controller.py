@@ -32,7 +32,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import ArchiveGap, Changes, Metadata, Part, StoredArchive
+from kingbus_node.store.metadata import Changes, Metadata, Part, RecordedGap, StoredArchive
 from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Text
 
@@ -162,7 +162,7 @@ class ArchiveController:
     def record_gap(self, text: str) -> None:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
-        value = Metadata.archive_gap.to(ArchiveGap(int(time.time()), text))
+        value = Metadata.archive_gap.to(RecordedGap(int(time.time()), text))
         self._metadata.update(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
 
     def _record_foreign(self, names: Sequence[str]) -> None:

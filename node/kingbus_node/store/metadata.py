@@ -145,7 +145,9 @@ class ContinuedArchive(NamedTuple):
     switches: int  # `StoredSettings.switches` at that time
 
 
-class ArchiveGap(NamedTuple):
+class RecordedGap(NamedTuple):
+    """A gap in the archive that the leader has noticed."""
+
     time: int  # Unix seconds
     text: str
 
@@ -188,7 +190,7 @@ class Promotion:
     former: str
     accept_loss: bool = field(default=False, metadata={"key": "lossy"})  # even of commits that clients saw succeed
     automatic: bool = False
-    # The next three are about a standby: see `failover.role_changes`. Either `former` or `to` is someone else's.
+    # The next three are about a standby: see `failover.standby`. Either `former` or `to` is someone else's.
     is_takeover: bool = field(default=False, metadata={"sparse": True})
     application_stopped: bool = field(default=False, metadata={"sparse": True})  # says the user who takes over
     is_hand_over: bool = field(default=False, metadata={"sparse": True})
@@ -342,7 +344,7 @@ class Metadata(Mapping[str, Json]):
 
     # The archive
     archive: Key[StoredArchive | None] = Key("archive", None)
-    archive_gap: Key[ArchiveGap | None] = Key("archive_hole", None)  # the latest
+    archive_gap: Key[RecordedGap | None] = Key("archive_hole", None)  # the latest
     continued_archive: Key[ContinuedArchive | None] = Key("continued_archive", None)
     # Unrelated archives that were at the URL before this cluster's first upload, and still are.
     foreign_archives: Key[Sequence[str]] = Key("foreign_archives", ())

@@ -18,7 +18,7 @@ from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.jobs.copies.backups import choose_backup
-from kingbus_node.store.metadata import ArchiveGap, Metadata
+from kingbus_node.store.metadata import Metadata, RecordedGap
 from kingbus_node.store.state import LogState
 
 
@@ -54,7 +54,7 @@ def test_survey_agrees_with_a_full_verification(flavor, steps, deleted, from_end
 
 def test_binlogs_that_were_purged_before_their_upload_end_a_range(make):
     files = ["file", "one", "store"] * 8
-    archive = make(plan=[*files, Metadata.archive_gap.to(ArchiveGap(1, "disk full")), *files])
+    archive = make(plan=[*files, Metadata.archive_gap.to(RecordedGap(1, "disk full")), *files])
     catalog, (lost, *later) = archive.catalog, archive.objects()[4:]
     for path in later:  # as the uploader leaves them, without a hole in their numbers
         obj, entries = catalog.entries(int(path.name))
