@@ -279,13 +279,13 @@ class AdminCommands:
     def take_over(self, to: str | None, accept_loss: bool, application_stopped: bool, dry_run: bool) -> TakeoverResult:
         """End a standby by promoting `to`, or else the best of its servers."""
         self._cluster.leader_term()
-        return self._failover.roles.take_over(
+        return self._failover.takeover.run(
             to, accept_loss=accept_loss, application_stopped=application_stopped, dry_run=dry_run
         )
 
     @_on_leader("hand_over")
     def hand_over(self, dry_run: bool, accept_loss: bool) -> HandOverResult:
-        return self._failover.roles.hand_over(self._cluster.leader_term(), dry_run=dry_run, accept_loss=accept_loss)
+        return self._failover.hand_over.run(self._cluster.leader_term(), dry_run=dry_run, accept_loss=accept_loss)
 
     @_on_leader("drain")
     def drain(self, server: str, undo: bool) -> DrainResult:

@@ -97,6 +97,10 @@ class Filtered:
             return f"is set up as a filtered replica: its user {self.user} has a table filter"
         return f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows"
 
+    def describe(self, remedy: Text) -> Message:
+        """Return the reason and its advice, to follow the server's name."""
+        return Message(f"{self.reason}. ", self.advice(remedy))
+
     def advice(self, remedy: Text) -> Text:
         """Return what to do. `remedy` is for a server that has already missed rows."""
         if not self.is_recorded:

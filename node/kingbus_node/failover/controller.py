@@ -48,6 +48,7 @@ from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.external_watch import ExternalWatch
 from kingbus_node.failover.faults import source_fault
+from kingbus_node.failover.hand_over import HandOverCommand
 from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
 from kingbus_node.failover.host_watch import HostWatch
 from kingbus_node.failover.leader_mover import LeaderMover
@@ -67,10 +68,10 @@ from kingbus_node.failover.purge import BinlogPurger
 from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
-from kingbus_node.failover.role_changes import RoleChanges
 from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
+from kingbus_node.failover.takeover import RequestedTakeover, TakeoverCommand
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
@@ -126,7 +127,9 @@ class FailoverController:
         self._purger = BinlogPurger(self.topology)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._external_watch = ExternalWatch(self.topology)
-        self.roles = RoleChanges(self.topology, switcher, self._run_to_end, self._request_promotion)
+        self.takeover = TakeoverCommand(self.topology, self._run_to_end)
+        self._requested_takeover = RequestedTakeover(self.topology, self._request_promotion)
+        self.hand_over = HandOverCommand(self.topology, switcher, self._run_to_end)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
@@ -472,7 +475,7 @@ class FailoverController:
         is_named = promotion is None or promotion.to == str(self.topology.source())
         if self.topology.is_standby:
             if promotion is None:
-                yield self.roles.take_over_if_requested
+                yield self._requested_takeover.check
         elif is_named and self.topology.config.source.failover.mode == "automatic":
             yield self._automatic.check
         if self.topology.metadata.promotion is None:  # last, because it waits for an applier to stop

@@ -234,7 +234,7 @@ class Observation:
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
         if found is None:
             return None
-        return Message(f"{found.reason}. ", found.advice(Message("Run ", rebuild_command(endpoint, self.state))))
+        return found.describe(Message("Run ", rebuild_command(endpoint, self.state)))
 
     def sign_of_drift(self, endpoint: Address, status: PolledServer) -> Doubt | None:
         """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""

@@ -276,9 +276,7 @@ class SourceSwitcher:
             result = _preflight(wanted, replica, state, deleted, reset_log=reset_log)
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if filtered := find_filtered(self._log.state.metadata, result.info.identity):
-                raise CommandRejected(
-                    Message(f"{result.endpoint} {filtered.reason}. ", filtered.advice("Switch to another server"))
-                )
+                raise CommandRejected(Message(f"{result.endpoint} ", filtered.describe("Switch to another server")))
             if not reset_log and _continues_by_position(state, result):
                 refuse_other_server(state, result.info)
                 return replace(result, missing="")  # the dump compares the server's binlog with the log

@@ -163,11 +163,11 @@ class Primary(Script):
     def take_over(self, to="db1:3306", *, accept_loss=False, application_stopped=False, dry_run=False):
         self.note("$ kingbus source take-over")
         options = {"accept_loss": accept_loss, "application_stopped": application_stopped, "dry_run": dry_run}
-        return self.controller.roles.take_over(to, **options)
+        return self.controller.takeover.run(to, **options)
 
     def hand_over(self, *, accept_loss=False, dry_run=False):
         self.note("$ kingbus source hand-over")
-        return self.controller.roles.hand_over(self.leader.term, accept_loss=accept_loss, dry_run=dry_run)
+        return self.controller.hand_over.run(self.leader.term, accept_loss=accept_loss, dry_run=dry_run)
 
     def in_background(self, command, **options):
         return in_thread("dba", partial(command, **options))
