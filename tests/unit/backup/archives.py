@@ -55,6 +55,11 @@ class Archive:
         self.store.commit(Backup(backup_id, server="db:3306", server_version="1", started=at, finished=at, **known))
         return backup_id
 
+    def add_at(self, transaction: int, **fields: object) -> str:
+        """Store a backup that was taken just after a transaction. Return its id."""
+        self._clock = count(self.source.commits[transaction - 1][1] // 1_000_000 + 1)
+        return self.add(transaction, **fields)
+
     def record(self, backup: str, outcome: VerificationOutcome, compared_with: str = "") -> str:
         """Store the result of a verification. Return its id."""
         at = next(self._clock)

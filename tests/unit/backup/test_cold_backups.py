@@ -7,7 +7,6 @@ import random
 import re
 import shutil
 from contextlib import closing
-from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -38,12 +37,6 @@ def _any_server_version(monkeypatch):
 
 def parts(archive, *ids):
     return [name for backup_id in ids for name in part_names(archive.store.get(backup_id))]
-
-
-def add_at(archive, transaction, **fields):
-    """Add a backup that was taken just after a transaction."""
-    archive._clock = count(archive.source.commits[transaction - 1][1] // 1_000_000 + 1)
-    return archive.add(transaction, **fields)
 
 
 def read_for_restore(archive, target):
@@ -79,7 +72,7 @@ def printed(archive, result):
 @pytest.mark.parametrize("share", [0.1, 0.5, 1])
 def test_restore_needs_one_round_of_thawing(make, cold, flavor, share):
     archive = make(flavor, PLAN)
-    ids = {number: add_at(archive, number) for number in (3, 14, 40)}
+    ids = {number: archive.add_at(number) for number in (3, 14, 40)}
     for seed in range(4):
         draw = random.Random(seed)
         number = draw.choice([n for n in range(4, 60) if n not in ids])
@@ -98,7 +91,7 @@ def test_binlogs_far_from_the_restore_stay_cold_even_if_none_is_readable(make, c
     monkeypatch.setattr("kingbus_node.jobs.copies.readable._FILE_SECONDS", 60)
     archive = make(plan=PLAN)
     names = objects(archive.bucket.parent)
-    ids = {n: add_at(archive, n, ahead_from=int(names[n][2:])) for n in range(6, 60, 6)}
+    ids = {n: archive.add_at(n, ahead_from=int(names[n][2:])) for n in range(6, 60, 6)}
     cold.update(names[n] for n in range(1, 57))
     target = RestoreTarget(gtid=archive.source.commits[20][0])
     assert thaw_for(archive, target, cold) == {names[n] for n in range(12, 31)}
@@ -107,7 +100,7 @@ def test_binlogs_far_from_the_restore_stay_cold_even_if_none_is_readable(make, c
 
 def test_cold_manifests_take_one_more_round(make, cold):
     archive = make(plan=PLAN)
-    ids = [add_at(archive, 3), add_at(archive, 40)]
+    ids = [archive.add_at(3), archive.add_at(40)]
     cold.update(parts(archive, *ids), map(manifest_name, ids), objects(archive.bucket.parent).values())
     target = RestoreTarget(gtid=archive.source.commits[20][0])
     assert thaw_for(archive, target, cold) == {*map(manifest_name, ids)}
@@ -125,7 +118,7 @@ def test_readable_backup_is_preferred_to_a_newer_cold_one(make, cold):
 @pytest.mark.parametrize(("on_disk", "needed"), [(1, []), (3, []), (6, [15, 19])])
 def test_replica_needs_only_the_binlogs_that_have_left_the_nodes(make, cold, on_disk, needed):
     archive = make(plan=PLAN)
-    backup = add_at(archive, 14)
+    backup = archive.add_at(14)
     names = objects(archive.bucket.parent)
     cold.update(parts(archive, backup), (names[n] for n in (2, 15, 19, 30)))
     times = [at // 1_000_000 for _, at in archive.source.commits[::4]]

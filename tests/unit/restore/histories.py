@@ -55,6 +55,7 @@ class Source:
     domain: int = 0
     query: bytes = b""  # the body of the QUERY event of MariaDB's transactions, if not an INSERT
     lag: int = 0  # microseconds from a commit until a replica in between has logged it
+    set_timestamp: int = 0  # Unix seconds: the time that the client has given its events, if any
     commits: list[tuple[str, int]] = field(default_factory=list)
     is_anonymous: bool = False
     starts: list[FilePosition] = field(default_factory=list)  # of the commits
@@ -67,6 +68,10 @@ class Source:
     def now(self) -> int:
         return self.begin + len(self.commits) * MINUTE
 
+    @property
+    def event_time(self) -> int:
+        return self.set_timestamp or self.now // 1_000_000
+
     def event(self, kind: EventType, body: bytes) -> bytes:
         size = 19 + len(body) + 4
         self.position += size
@@ -75,7 +80,7 @@ class Source:
             body,
             server_id=self.server_id,
             checksum=True,
-            timestamp=self.now // 1_000_000,
+            timestamp=self.event_time,
             log_pos=self.position,
             flags=0,
         )
@@ -89,8 +94,7 @@ class Source:
         table = np.array(packets, np.uint32)
         found = self.tracker.feed(bytes(payload), Events.gather(bytes(payload), table))
         meta = Meta(found.delta(0, len(found)) if len(found) else b"", file)
-        stamp = self.now // 1_000_000
-        return Entry(Kind.DATA, flags, self.file_id, stamp, start, self.position, meta, table, bytes(payload),
+        return Entry(Kind.DATA, flags, self.file_id, self.event_time, start, self.position, meta, table, bytes(payload),
                      len(events), len(found))  # fmt: skip
 
     def file(self) -> Entry:
@@ -177,6 +181,10 @@ def archived(flavor: Flavor, plan: list[str | bytes | Changes]) -> Iterator[tupl
                 source.query = step
             case "one":
                 put(source.batch(1))
+            case "dated back" | "dated ahead":  # one transaction, after SET TIMESTAMP
+                source.set_timestamp = 1_000_000_000 if step == "dated back" else 2_000_000_000
+                put(source.batch(1))
+                source.set_timestamp = 0
             case "three":
                 for _ in range(3 if flavor is Flavor.MARIADB else 0):  # MariaDB's commit times are per entry
                     put(source.batch(1))

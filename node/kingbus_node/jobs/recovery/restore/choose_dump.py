@@ -123,7 +123,7 @@ def choose_dump(
     target_time = None  # in Unix seconds; None for the end of the archive
     if restore.end is not None:
         # The user's time can be long after the last commit. A target that is a GTID or a position has no timestamp.
-        target_time = max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
+        target_time = max(restore.end_time(), (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, target_time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
 

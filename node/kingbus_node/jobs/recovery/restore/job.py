@@ -202,11 +202,12 @@ def _if_complete(context: JobContext, restore: Restore, target: RestoreTarget) -
     # Only a time can be found in an archive that ends before it. `end` is set if the archive has a later commit.
     if target.timestamp is None or restore.end is not None:
         return restore
-    if restore.state.timestamp * 1_000_000 > target.timestamp:  # it has another event after the target
-        return restore
+    until = target.timestamp / 1e6
     with ExitStack() as unless_complete:
         unless_complete.enter_context(closing(restore))
-        if doubt := _why_unconfirmed(context, restore, target.timestamp / 1e6):
+        # By both clocks: the cluster may have lagged, and a client can set an event's time.
+        has_later_event = min(restore.state.timestamp, restore.end_time()) > until
+        if not has_later_event and (doubt := _why_unconfirmed(context, restore, until)):
             raise NotArchivedError(
                 f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed "
                 "more",

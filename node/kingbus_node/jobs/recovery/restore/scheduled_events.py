@@ -57,7 +57,7 @@ def restore_events(
         session.run(journal.statement())
         states = _states_at_target(restore, journal, states, replicated, tick)
     # The source's scheduler disables an event after its last run, and does not log that.
-    expired = list_events(session, f"{LAST_RUN} <= {restore.state.timestamp}")
+    expired = list_events(session, f"{LAST_RUN} <= {int(restore.end_time())}")
     for event in list_events(session, "STATUS <> 'ENABLED'"):
         state = states.get(_key(event))
         if state is None and _key(event) in replicated:

@@ -155,6 +155,14 @@ class Restore:
         self._supervisor.start(NoSource(), self, self._files)
         return self._supervisor
 
+    def end_time(self) -> float:
+        """Return when the restored log ends, in Unix seconds. Raises StoreError.
+
+        That is when its last events reached the cluster. A client can give an event any time with SET TIMESTAMP, so
+        the last event's own time counts only if the other is unknown.
+        """
+        return self._last_arrival() / 1000 or self.state.timestamp
+
     def describe_end(self) -> str:
         """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
         when the source wrote it if that was much earlier. Raises StoreError.
