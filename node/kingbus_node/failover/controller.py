@@ -37,7 +37,7 @@ from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import DeadlineMissedError, ServerError
 from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.dbserver.facts.drain import undrain_advice
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.choice import ONLY_MANUAL, only_by_name, promote_command
@@ -321,7 +321,7 @@ class FailoverController:
         if endpoint == self.topology.source():
             raise CommandRejected(f"{endpoint} is the source, so it cannot become a replica")
         if (status := self.topology.observe().status(endpoint)) is not None and status.is_drained:
-            raise CommandRejected(Message(f"{endpoint} ", describe_drained(endpoint)))
+            raise CommandRejected(f"{endpoint} is drained", advice=undrain_advice(endpoint))
 
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""

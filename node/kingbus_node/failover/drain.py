@@ -19,6 +19,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.temporary_tables import (
     DRAIN_WAIT,
+    OPEN_TABLES_ADVICE,
     describe_open_tables,
     pause_applier,
     resume_applier,
@@ -143,7 +144,7 @@ class Drainer:
             if server.is_drained():
                 resume_applier(server, self._topology.deadline)
         elif not pause_applier(server, self._topology.deadline, DRAIN_WAIT):
-            raise CommandRejected(describe_open_tables(endpoint))
+            raise CommandRejected(describe_open_tables(endpoint), advice=OPEN_TABLES_ADVICE)
 
     def _await(
         self, leader_term: LeaderTerm, endpoint: Address, condition: Callable[[PolledServer], bool], seconds: float

@@ -16,7 +16,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, StillStopping
 from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.dbserver.facts.drain import describe_drained, undrain_advice
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.dbserver.managed.status import PolledServer
@@ -190,7 +190,7 @@ class PromotionRunner:
                 if filtered := seen.why_filtered(target, status):
                     raise CommandRejected(Message(f"{target} ", filtered))
                 if status.is_drained:
-                    raise CommandRejected(Message(f"{target} ", describe_drained(target)))
+                    raise CommandRejected(f"{target} is drained", advice=undrain_advice(target))
                 if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
                     server.disable_semi_sync(self._topology.deadline())
                     if not is_repointing(target, seen.state):  # otherwise its node may hang

@@ -13,7 +13,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.dbserver.facts.drain import undrain_advice
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
 from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.managed.status import PolledServer
@@ -141,7 +141,7 @@ def _start_replica(
     topology.record_startup(leader_term, endpoint, status)
     refuse_source(topology, endpoint, status.identity.key)
     if status.is_drained:
-        raise CommandRejected(Message(f"{endpoint} ", describe_drained(endpoint)))
+        raise CommandRejected(f"{endpoint} is drained", advice=undrain_advice(endpoint))
     if seen.needs_fencing(endpoint, status) and not status.unfinished:
         _fence_former_source(topology, endpoint, server)
         seen, status = topology.observe_again(leader_term, endpoint, server)

@@ -91,14 +91,18 @@ class Problem:
 
     @property
     def message(self) -> Message:
-        """The whole problem in one line: ``summary: cause. Advice``. Advice in lower case follows a colon instead."""
+        """The whole problem: ``summary: cause. Advice``.
+
+        Advice in lower case follows a colon instead. After a list of several lines, advice has a line of its own.
+        """
         facts = Message(self.summary)
         if cause := Message(self.cause):
             facts = Message(facts, ": ", cause)
         if not self.advice:
             return facts
-        separator = ": " if str(self.advice)[0].islower() else ". "
-        return Message(facts, separator, self.advice)
+        if str(self.advice)[0].islower():
+            return Message(facts, ": ", self.advice)
+        return Message(facts, "\n" if "\n" in str(facts) else ". ", self.advice)
 
     def __str__(self) -> str:
         return str(self.message)

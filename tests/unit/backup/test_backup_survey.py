@@ -17,7 +17,7 @@ from kingbus_node.archive.usable_backups import BackupSurvey, covers, list_backu
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.jobs.copies.backups import choose_backup
+from kingbus_node.jobs.copies.backups import NoBackup, choose_backup
 from kingbus_node.store.metadata import Metadata, RecordedGap
 from kingbus_node.store.state import LogState
 
@@ -76,4 +76,4 @@ def test_load_prefers_an_older_backup_to_a_faulty_one(make, monkeypatch, fault):
     else:
         archive.part(newer, 3).unlink()  # neither on the first page nor on the last
     session = SimpleNamespace(tick=lambda: None, observer=SimpleNamespace(dry_run=False))
-    assert choose_backup(archive.catalog, session, None, lambda item, _: item.id, "")[1] == older
+    assert choose_backup(archive.catalog, session, None, lambda item, _: item.id, NoBackup(""))[1] == older

@@ -29,6 +29,11 @@ def test_problem_is_one_line(cause, advice, expected):
     assert str(Problem("code", "it failed", cause, advice)) == expected
 
 
+def test_advice_after_a_list_has_a_line_of_its_own():
+    problem = Problem("code", "db1 is down\ndb2 is down", advice="Start them")
+    assert str(problem).splitlines() == ["db1 is down", "db2 is down", "Start them"]
+
+
 def test_command_stays_typed_inside_another_error():
     inner = OperationError("db1 is the source", Reason.IN_USE, advice=Message("See ", STATUS))
     outer = OperationError("cannot retire db1", Reason.LOGIN, cause=inner)

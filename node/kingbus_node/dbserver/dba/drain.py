@@ -18,6 +18,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.temporary_tables import (
     DRAIN_WAIT,
+    OPEN_TABLES_ADVICE,
     describe_open_tables,
     pause_applier,
     resume_applier,
@@ -44,7 +45,7 @@ class DirectDrain:
         """Mark the server, give a leader up to `seconds` to switch over, and fence it."""
         with self._connect() as (session, server):
             if not pause_applier(server, lambda: None, DRAIN_WAIT):
-                raise OperationError(describe_open_tables(self._address), Reason.IN_USE)
+                raise OperationError(describe_open_tables(self._address), Reason.IN_USE, advice=OPEN_TABLES_ADVICE)
             server.set_drained(drained=True)
             # Only a source has semi-sync on. A leader that fences it also ends this session.
             with contextlib.suppress(Disconnected):

@@ -15,7 +15,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges, missing_privileges
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.executor import Executor, RealExecutor, RecordingExecutor
-from kingbus_node.dbserver.facts.drain import describe_drained, read_drained
+from kingbus_node.dbserver.facts.drain import read_drained, undrain_advice
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.variables import Variables, read_variables
@@ -108,7 +108,7 @@ class DbaSession(Executor):
             )
         check_privileges(self.grants, self.dialect, job, self.login.user, self.address)
         if job & (Job.FILL | Job.REWIND) and read_drained(self.connection):
-            raise OperationError(Message(f"{self.address} ", describe_drained(self.address)), Reason.IN_USE)
+            raise OperationError(f"{self.address} is drained", Reason.IN_USE, advice=undrain_advice(self.address))
         if job.changes_server:
             self.connection.run(["SET SESSION sql_log_bin = 0"])
         self.job |= job

@@ -31,7 +31,11 @@ def read_drained(server: Queries) -> bool:
 
 def describe_drained(server: object) -> Message:
     """Return the phrase that follows the address of a drained server."""
-    return Message("is drained: restart it, or run ", suggest("source drain", server, "--undo"))
+    return Message("is drained: ", undrain_advice(server))
+
+
+def undrain_advice(server: object) -> Message:
+    return Message("restart it, or run ", suggest("source drain", server, "--undo"))
 
 
 def drained_sql(dialect: Dialect) -> str:

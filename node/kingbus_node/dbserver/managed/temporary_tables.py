@@ -18,6 +18,10 @@ from kingbus_node.util.waiting import polling
 
 DRAIN_WAIT: Final = 10.0
 """Seconds that `source drain` waits for such a moment."""
+OPEN_TABLES_ADVICE: Final = (
+    "Run SET GLOBAL binlog_format = 'ROW' on the source, let the applications reconnect, and try again. "
+    "If it still holds some then, they are left from a crash, and you can restart it without a drain"
+)
 _OPEN: Final = "replica_open_temp_tables"
 _CREATED: Final = "com_create_temporary_table"  # only MariaDB counts them
 _POLL_INTERVAL: Final = 0.05
@@ -60,8 +64,7 @@ def resume_applier(server: ManagedServer, deadline: Callable[[], float | None]) 
 def describe_open_tables(server: object) -> str:
     return (
         f"{server} holds temporary tables of sessions on the source. A restart would lose them, and break its "
-        "replication. Run SET GLOBAL binlog_format = 'ROW' on the source, let the applications reconnect, and try "
-        "again. If it still holds some then, they are left from a crash, and you can restart it without a drain"
+        "replication"
     )
 
 

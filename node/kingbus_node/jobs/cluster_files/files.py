@@ -466,11 +466,11 @@ class ClusterFiles:
 
 def _refuse_conflicts(merge: Merge | None) -> None:
     if merge is not None and (conflicts := merge.conflicts()):
-        raise OperationError(
-            "\n".join(conflicts) + "\nNothing was changed. Make the two equal, or undo one of the edits, and run this "
-            "again. To give a host a value of its own, edit its copy afterwards",
-            Reason.CONFIGURATION,
+        advice = (
+            "Nothing was changed. Make the two equal, or undo one of the edits, and run this again. "
+            "To give a host a value of its own, edit its copy afterwards"
         )
+        raise OperationError("\n".join(conflicts), Reason.CONFIGURATION, advice=advice)
 
 
 def _store_file(path: Path, content: bytes | None) -> None:

@@ -64,12 +64,19 @@ class BackupGoal(NamedTuple):
     check: Callable[[Backup], None]  # raises OperationError if the manifest alone rules a backup out
 
 
+class NoBackup(NamedTuple):
+    """What a command says if no backup fits. The reasons for each backup stand between the two."""
+
+    summary: str
+    advice: Text = ""
+
+
 def choose_backup(
     catalog: ArchiveCatalog,
     session: DbaSession,
     wanted: str | None,
     find_start: Callable[[ListedBackup, Backup], _Start],
-    if_none: Text,
+    if_none: NoBackup,
     goal: BackupGoal | None = None,
     clone_login: Login | None = None,
 ) -> tuple[SqlDump | StoredClone, _Start]:
@@ -82,7 +89,7 @@ def choose_backup(
 
     :param wanted: the id that the user has given with --backup, or that of the dump which an earlier run was loading
     :param find_start: raises OperationError for a backup that does not fit
-    :param if_none: the start of the error's text if no backup fits
+    :param if_none: what the error says if no backup fits
     :param goal: the target of a restore. A new replica has none, because it goes on to follow the running cluster
     :param clone_login: the login that the server must accept after a clone's restart. Without it, only dumps count
     """
@@ -148,7 +155,7 @@ class _BackupSearch(Generic[_Start]):
                 return self._finish(choice, ids)
         return self._cold or self._unloadable
 
-    def explain_failure(self, if_none: Text) -> OperationError:
+    def explain_failure(self, if_none: NoBackup) -> OperationError:
         """Return the error for a search that has found no backup."""
         # Thawing may make that backup usable, which is better advice than that none fits.
         if self._unjudged is not None:
@@ -157,7 +164,8 @@ class _BackupSearch(Generic[_Start]):
         if self._wanted is not None:
             advice = Message("see ", suggest("backup list"))
             return OperationError(f"there is no backup {self._wanted}", Reason.BACKUP, advice=advice)
-        return OperationError(Message.join("\n  ", [if_none, *self._refusals[:_SHOWN]]), Reason.BACKUP)
+        summary = Message.join("\n  ", [if_none.summary, *self._refusals[:_SHOWN]])
+        return OperationError(summary, Reason.BACKUP, advice=if_none.advice)
 
     def _try(self, backup_id: str) -> _Choice[_Start] | None:
         """Return a backup if it is good enough to end the search. Raises OperationError if it does not fit at all.

@@ -40,7 +40,7 @@ from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
@@ -240,18 +240,20 @@ def clone(
     recipient.after_changes(lambda: _await_restart(donor.login, recipient, seconds))
 
 
-def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
-    """Return why a restarted recipient is not just a clone of the backup, or ''. Raises ServerError."""
+def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> Problem | None:
+    """Return why a restarted recipient is not just a clone of the backup, if it is not. Raises ServerError."""
     position = read_position(recipient)
     name = recipient.address
     # `at_least` and `at_most` are the donor's GTIDs when the backup began and when it ended.
     if not has_reached(position, backup.at_least):
-        return f"{name} has restarted without the data of backup {backup.id}. See its error log"
+        summary = f"{name} has restarted without the data of backup {backup.id}"
+        return Problem(Reason.LOAD, summary, advice="See its error log")
     # A client has written since the restart, with a GTID or without. The GTIDs that a forced source switch has
     # abandoned do not count, because Kingbus itself adds them to a copy.
     if not has_reached(with_abandoned(backup.at_most, log), position) or anonymous_binlog(recipient):
-        return f"{name} has transactions that backup {backup.id} lacks. Keep all clients away from it"
-    return ""
+        summary = f"{name} has transactions that backup {backup.id} lacks"
+        return Problem(Reason.LOAD, summary, advice="Keep all clients away from it")
+    return None
 
 
 def stored_report(backup_id: str) -> FillReport:

@@ -312,8 +312,8 @@ class NewReplica:
         """Raise OperationError unless the restarted server has the backup's transactions, and no others."""
         session = self._session
         problem = session.after_changes(lambda: bounds_problem(plan.clone.backup, session, self._cluster.state))
-        if problem:
-            raise OperationError(problem, Reason.LOAD)
+        if problem is not None:
+            raise OperationError(problem.summary, Reason.LOAD, advice=problem.advice)
 
     def _check_cloned_server(self, plan: CloneServer) -> None:
         """Raise OperationError unless the restarted server has the transactions that the donor had before the clone."""

@@ -16,7 +16,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.backups import ColdBackupError, choose_backup, is_of_differing_server, unusable
+from kingbus_node.jobs.copies.backups import ColdBackupError, NoBackup, choose_backup, is_of_differing_server, unusable
 from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill import FillJournal, SqlDump, preferred_dump
@@ -117,11 +117,12 @@ class ReplicaBackups:
                 raise OperationError(f"backup {item.id} {problem}", Reason.BACKUP)
             return backup
 
-        if_none = Message(
-            "the archive has no backup from which the cluster can still serve a replica. Take one with ",
+        advice = Message(
+            "Take a backup with ",
             suggest("backup create"),
             f", or copy a running server, as with --from {shell_words(self._cluster.source)}",
         )
+        if_none = NoBackup("the archive has no backup from which the cluster can still serve a replica", advice)
         begun = preferred_dump(session, accept_differences=options.accept_differences)
         # An earlier run was loading this dump. Unless --backup names one, continuing is faster than a newer one.
         if begun and options.backup is None:

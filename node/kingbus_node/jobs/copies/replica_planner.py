@@ -269,7 +269,7 @@ class _Planner:
             backup = BackupSurvey(open_backups(self._context, self._cluster, self._options)).store.get(backup_id)
         except NoObjectError:  # pruned meanwhile
             return True
-        return bool(bounds_problem(backup, self._session, self._cluster.state))
+        return bounds_problem(backup, self._session, self._cluster.state) is not None
 
     def _plan_continuation(self, earlier: ReplicaJournal) -> ContinueWithCopy:
         gtids = read_position(self._session)

@@ -88,9 +88,9 @@ def _verifying_login(request: FillRequest) -> Login:
     settings = request.settings.for_listed_servers()
     if request.server not in settings.servers:
         raise OperationError(
-            f"{request.server} is not listed in source.failover. Only the candidates and read replicas listed there "
-            "are filled automatically",
+            f"{request.server} is not listed in source.failover",
             Reason.SETTINGS,
+            advice="Only the candidates and read replicas listed there are filled automatically",
         )
     # A pinned key is not enough: a server can accept a login without proving that it has the key.
     # `for_listed_servers` has turned this setting on if TLS verifies the server's name.

@@ -54,8 +54,8 @@ class RunningNodes:
             self._deployment.apply()
         except UnreachedHostsError as error:
             if not self._force:
-                lines = [*error.hosts.values(), "Run the same command again when it is back"]
-                raise OperationError(Message.join("\n", lines), Reason.CLUSTER) from error
+                advice = "Run the same command again when it is back"
+                raise OperationError(Message.join("\n", error.hosts.values()), Reason.CLUSTER, advice=advice) from error
             self.missed.update(error.hosts)
 
     def view(self) -> ClusterView:

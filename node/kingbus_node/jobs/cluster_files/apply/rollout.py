@@ -116,10 +116,8 @@ class Rollout:
             silent = [node for node in rollout.nodes if node.status is None and rollout._is_running(node)]
             problems = [*rollout.unreached.values(), *(f"{node.label}: the node does not respond" for node in silent)]
             if require_all and problems:
-                raise OperationError(
-                    Message.join("\n", [*problems, "Nothing was changed. Repeat the command when all are up"]),
-                    Reason.CLUSTER,
-                )
+                advice = "Nothing was changed. Repeat the command when all are up"
+                raise OperationError(Message.join("\n", problems), Reason.CLUSTER, advice=advice)
             ineffective.record_edits(rollout.files, dict(rollout._deliveries()))
             if not rollout._options.edited:  # a routine command, which delivers earlier edits along with its own
                 rollout._check_pending_edits()
@@ -259,7 +257,7 @@ class Rollout:
                 f"Make the same changes in {self.files.directory}, or replace them with ",
                 suggest("config apply --overwrite"),
             )
-            raise OperationError(Message.join("\n", [*conflicts, advice]), Reason.CONFIGURATION)
+            raise OperationError(Message.join("\n", conflicts), Reason.CONFIGURATION, advice=advice)
 
     def apply(self) -> list[str]:
         """Store the changes in `files`, and return once they are in effect. Return the work that is left to the user,

@@ -24,6 +24,7 @@ from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.backups import (
     BackupGoal,
     ColdBinlogsError,
+    NoBackup,
     choose_backup,
     is_of_differing_server,
     is_of_replica,
@@ -114,18 +115,23 @@ def choose_dump(
             return start
         return _start(restore, with_abandoned(backup.at_least, restore.state), f"backup {item.id}", skipped)
 
-    if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
-    if not offers_files:
-        if_none = "the archive has no backup from before the mistake that its binlogs continue"
-    elif not restore.state.metadata.by_position:
-        # Both alternatives need GTIDs, so they are advised only if the source had those at the target.
-        if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
+    if_none = _no_backup(restore, session, offers_files=offers_files)
     target_time = None  # in Unix seconds; None for the end of the archive
     if restore.end is not None:
         # The user's time can be long after the last commit. A target that is a GTID or a position has no timestamp.
         target_time = max(restore.end_time(), (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, target_time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
+
+
+def _no_backup(restore: Restore, session: DbaSession, *, offers_files: bool) -> NoBackup:
+    if not offers_files:
+        return NoBackup("the archive has no backup from before the mistake that its binlogs continue")
+    summary = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
+    if restore.state.metadata.by_position:  # both alternatives need GTIDs
+        return NoBackup(summary)
+    advice = "Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
+    return NoBackup(summary, advice)
 
 
 def _from_file(

@@ -92,7 +92,7 @@ class Destination:
     def is_clone_of(self, backup_id: str) -> bool:
         """Return whether a backup is a clone, and the server has its GTIDs and no others."""
         backup = self.find_clone(backup_id)
-        return backup is not None and not bounds_problem(backup, self._session, self._restore.state)
+        return backup is not None and bounds_problem(backup, self._session, self._restore.state) is None
 
     def position(self) -> ExecutedSet:
         """Return the GTIDs that describe the server's data.

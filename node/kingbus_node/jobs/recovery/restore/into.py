@@ -65,7 +65,7 @@ from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.problems import Text
+from kingbus_node.util.problems import Message, Text
 
 _ONLY_OUR_WRITES: Final = {"super_read_only": "OFF", "read_only": "ON"}
 _NOT_CLONED: Final = (Reason.LOAD, Reason.BACKUP, Reason.REPLICATION)
@@ -335,9 +335,11 @@ class RestoreInto:
         """Raise OperationError unless the journal of the restarted server says that it has just the backup's data."""
         if record is not None and record.phase is Phase.LOADED:
             return
+        problem = bounds_problem(stored.backup, self._session, self._restore.state)
         # If the GTIDs fit, then the clone was not recognized because its manifest can no longer be read.
-        problem = bounds_problem(stored.backup, self._session, self._restore.state) or f"backup {stored.name} is gone"
-        raise OperationError(problem, Reason.POSITION, advice="Then run this again")
+        if problem is None:
+            raise OperationError(f"backup {stored.name} is gone", Reason.POSITION, advice="Run this again")
+        raise OperationError(problem.summary, Reason.POSITION, advice=Message(problem.advice, ". Then run this again"))
 
     def _load(self, plan: LoadDumpPlan, record: RestoreJournal, listener: Listener | None) -> None:
         """Empty the server, load the dump, and compare the two."""
