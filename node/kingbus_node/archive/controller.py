@@ -72,7 +72,9 @@ def sample_coverage(previous: Coverage, source: SourceStatus, last_index: int, w
         confirmed = max(confirmed, min(now, source.clock) - source.confirmed_age)
     until = now - (source.lag_seconds or 0.0)
     if not source.is_receiving or source.lag_seconds is None:
-        until = min(until, max(confirmed, float(written)))
+        # A client can date an event ahead with SET TIMESTAMP, so that time must not pass for progress later on.
+        reached = float(written) if last_index != previous.entry_index else min(float(written), previous.time)
+        until = min(until, max(confirmed, reached))
     is_relayed = previous.is_relayed if source.identity is None else source.relays
     return Coverage(last_index, until, confirmed, is_relayed)
 

@@ -41,6 +41,13 @@ def test_source_counts_as_a_relay_until_another_is_seen():
     assert not sample_coverage(stopped, QUIET, 8, WRITTEN, NOW).is_relayed
 
 
+def test_event_that_is_dated_ahead_covers_no_time_after_the_source_was_lost():
+    stopped = SourceStatus(SourceState.STOPPED, QUIET.endpoint)
+    next_year = int(NOW) + 365 * 86_400
+    at_the_loss = sample_coverage(BEFORE, stopped, 8, next_year, NOW)
+    assert sample_coverage(at_the_loss, stopped, 8, next_year, NOW + 3600).time == NOW
+
+
 def test_time_is_a_float_also_if_it_is_an_events_timestamp():
     stopped = SourceStatus(SourceState.STOPPED, QUIET.endpoint)
     until = sample_coverage(Coverage(), stopped, 8, WRITTEN, NOW).time
