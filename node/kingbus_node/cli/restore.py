@@ -54,7 +54,8 @@ _NAMED_TOGETHER: Final = ("--skip-gtid", "--backup", "--accept-differences", "--
 @click.option(
     "--until",
     metavar="TIME",
-    help="Stop after the last commit at or before TIME: 2026-12-15 14:03:07, 14:03, or an age such as 2h.",
+    help="Stop after the last commit at or before TIME: '2026-12-15 14:03:07 UTC', 14:03, or an age such as 2h. "
+    "A time without a zone is in this machine's time zone.",
 )
 @click.option("--until-gtid", metavar="GTID", help="Stop after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="Stop before this transaction, such as a mistaken DROP TABLE.")
