@@ -53,7 +53,7 @@ def _report(archived: ArchiveStatus) -> Report:
             "Oldest binlog": _format_earliest(archived),
             "Recoverable": format_recoverable(archived),
             **backup_rows(archived),
-            "Size": f"{size(archived.bytes)} in {objects} objects" if objects else "not known yet",
+            "Size": f"{size(archived.bytes)} in {counted(objects, 'object')}" if objects else "not known yet",
             **({"Error": archived.trouble} if archived.trouble else {}),
             **({"Gap": archived.hole} if archived.hole else {}),
         }

@@ -98,6 +98,7 @@ def test_node_that_reads_the_directory_needs_no_ssh(shell: Shell) -> None:
     with locked(cluster):
         assert "another kingbus command" in apply(reader, status=1)
 
+    assert f"whether you must restart {shell.network}1." in apply(reader, "--dry-run")
     assert f"Restart {shell.network}1 for storage.scrub." in apply(reader, status=3)
     connect(3306, host=f"{shell.network}1", user="cdc", password="for-cdc").close()
     assert not (shell.directory / "machines").exists()

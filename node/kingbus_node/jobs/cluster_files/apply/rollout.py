@@ -339,6 +339,8 @@ class Rollout:
             reason = _restart_reason(node, is_preview=True)
             if reason and self._is_running(node) and self._may_restart(node):
                 self._observer.step(f"Restart {node.label} {reason}")
+            elif node.delivery is None and self._is_running(node) and self._options.edited:
+                self._observer.note(f"Only a real run tells whether you must restart {node.label}.")
         for problem in self.unreached.values():
             self._observer.note(Message(problem, "."))
 

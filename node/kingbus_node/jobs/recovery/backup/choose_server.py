@@ -26,6 +26,7 @@ from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import shell_words
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
@@ -60,7 +61,10 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
             check(address, login)
         except UnverifiedServerError:
             # Its authentication plugin wants the password itself, and nothing identifies the server.
-            note(f"Skipping {address}: it asks for your password, but has not proved its identity. Use --from for it.")
+            note(
+                f"Skipping {address}: it asks for your password, but has not proved its identity. "
+                f"To back it up, add --from {shell_words(address)}."
+            )
         except (OperationError, ServerError) as error:
             context.observer.check_interrupt()
             note(Message(f"Skipping {address}: ", as_clause(error), "."))
