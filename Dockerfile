@@ -2,7 +2,7 @@
 #   docker build -t kingbus .
 #   docker run -v kingbus:/var/lib/kingbus -v $PWD:/etc/kingbus:ro kingbus    # reads /etc/kingbus/kingbus.yaml
 # `make image` also builds it without Docker. docs/tutorials/kubernetes.md describes how to run it.
-ARG BASE_IMAGE=python:3.13-slim-bookworm
+ARG BASE_IMAGE=python:3.15-slim-trixie
 
 FROM ${BASE_IMAGE} AS build
 # For builds behind a package mirror: --build-arg PIP_INDEX_URL=...

@@ -142,7 +142,7 @@ test-clients: venv servers ## test every client, including those that must be bu
 	$(PY) -m pytest tests/clients --all-clients --timeout=900 $(ARGS)
 
 .PHONY: test-conda
-test-conda: venv servers ## run `kingbus demo --check` on conda-forge's Python 3.11, 3.13 and 3.14 (ARGS="--flavor mariadb")
+test-conda: venv servers ## run `kingbus demo --check` on conda-forge's Python (ARGS="--flavor mariadb")
 	PYTHONPATH=tests $(PY) -m support.tools.conda_python $(ARGS)
 
 .PHONY: test-pods

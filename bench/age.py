@@ -4,8 +4,6 @@ The archive has an object every 10 seconds, a binlog file every 5 minutes, and a
 computes the objects on demand and counts the requests, so this reports CPU time, and no elapsed time.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections import Counter
 from collections.abc import Iterator, Sequence

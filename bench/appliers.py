@@ -4,8 +4,6 @@ The servers are durable and run in the imitated region. A source records each wo
 that same binlog with each number of workers, in commit order. The rates are printed as ratios to the server's default.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -4,8 +4,6 @@ Uses a real MySQL and a real S3 server. Arguments select measurements, for examp
 ``memory --gigabytes 10``.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

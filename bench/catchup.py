@@ -5,8 +5,6 @@ fsynced on a majority; mysqlbinlog does not sync. The workloads are those of `be
 an empty log. Memory is the peak of each process, which runs the log's three threads, Raft and the source reader.
 """
 
-from __future__ import annotations
-
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path

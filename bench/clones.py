@@ -1,7 +1,5 @@
 """The measurement of ``make bench-archive`` for clone backups, against a clone from one server to another."""
 
-from __future__ import annotations
-
 import compileall
 import os
 import shutil

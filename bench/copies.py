@@ -1,7 +1,5 @@
 """The measurements of ``make bench-archive`` for the cost of proving a copy: in a backup, a restore and a replica."""
 
-from __future__ import annotations
-
 import compileall
 import shutil
 import statistics

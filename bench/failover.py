@@ -5,8 +5,6 @@ runs from the loss until the replica has a row that the source wrote right after
 node is also reported, from proc(5).
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics
@@ -46,7 +44,7 @@ def usage(node: NodeProcess) -> Usage:
         try:
             fields = (process / "stat").read_text().rpartition(") ")[2].split()
             status = (process / "status").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has exited meanwhile
         if int(fields[3]) != node.pid:
             continue

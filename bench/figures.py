@@ -1,7 +1,5 @@
 """Helpers of all benchmarks: print a result, and prepare the machine for a measurement."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

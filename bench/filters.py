@@ -9,8 +9,6 @@ one table    each transaction is one statement on one of the tables, in turn
 all tables   each transaction has a statement for each table
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

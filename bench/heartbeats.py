@@ -6,8 +6,6 @@ and while all but the stalled one read a long log at full speed. The CPU time of
 too.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

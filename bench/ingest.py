@@ -9,8 +9,6 @@ small   transactions of 5 events of about 100 bytes, one row each
 rows    transactions of one row of 200 kB
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

@@ -4,8 +4,6 @@ No event is parsed, and nothing is done per transaction. This leaves the cost of
 three threads sharing the CPUs with the server. A node cannot be faster with the same system calls.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import queue

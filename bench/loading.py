@@ -1,7 +1,5 @@
 """The measurements of ``make bench-archive`` for loading a backup, whole and one table of it."""
 
-from __future__ import annotations
-
 import compileall
 import shutil
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ All servers run and replicate throughout, and only the leader's list of candidat
 competition for the machine's cores. Needs root, cc and ip.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import statistics

@@ -4,8 +4,6 @@ Measures the time to create all clusters, and the operator's CPU and memory when
 simulated here. Nodes are fakes inside the operator's process, so the figures leave out the cost of TLS to them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -4,8 +4,6 @@
 three.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -1,7 +1,5 @@
 """`make bench-pass-through`: mysqldump through a node against mysqldump at the source, and its cost to the node."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import subprocess

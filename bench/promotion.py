@@ -9,8 +9,6 @@ tries to commit through HAProxy every 20 ms. Each run checks that no acknowledge
 the same treatment.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -4,8 +4,6 @@ The library is used as its documentation recommends: with a journal file, with b
 without it for single entries. It never syncs, so its committed entries are only in the memory of a majority.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -6,8 +6,6 @@ dump (`bench.serve`). Ratios carry over to other machines better than absolute f
 in the same run.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -7,8 +7,6 @@ consecutive fdatasync calls (of one process, and of three at once), and ``mysqlb
 real source (`bench.catchup`). Ratios carry over to other machines better than absolute figures.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

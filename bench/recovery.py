@@ -1,7 +1,5 @@
 """The measurements of ``make bench-archive`` for the speed of a replay and for memory, and their helpers."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -6,8 +6,6 @@ command, from the start of its process until the server has caught up. MySQL is 
 from a dump.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -5,8 +5,6 @@ verifying checksums, finding transaction boundaries, and encoding the GTIDs. Eac
 event, and the total in events and bytes per second.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 import time

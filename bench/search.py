@@ -6,8 +6,6 @@ gigabyte, each small transaction has its own entry, as when a node keeps up with
 Beyond that, they are batched as when it catches up, which is much faster to write.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

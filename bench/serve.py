@@ -28,8 +28,6 @@ held    by GTID set (MySQL): the reader already has the first half of the GTIDs,
 plain   MariaDB without ANNOTATE_ROWS, as its replicas request: one event in each transaction is skipped
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -5,8 +5,6 @@ leader in the source's site and then in another. The baseline is a second source
 replica in another site. Both sources sync their redo log and binlog for each commit.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import time

@@ -7,8 +7,6 @@ namespaces as ``python -m bench.sites --receive`` and ``--send HOST:PORT BYTES``
 With ``--commits``, measure instead what a commit costs at several distances; see `bench.site_commits`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

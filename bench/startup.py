@@ -3,8 +3,6 @@
 The baseline is the CPU time of importing the three largest libraries that a node needs. Runs of the two alternate.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import statistics

@@ -4,8 +4,6 @@
 the baseline from the same run: the same bytes with plain writes and one final fdatasync.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

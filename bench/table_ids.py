@@ -1,7 +1,5 @@
 """Compares the table ids in a node's dump with those in the source's, to prove which path `bench.serve` measures."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ source is made read-only, and ``kingbus source take-over`` starts as a new proce
 source, as a load balancer does. The switchover is the same command line's ``source promote`` afterwards.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -8,8 +8,6 @@ With --spare, a small mistake in statement format is compared with ``restore --t
 two has a new server. Many single deletes with a cascade are compared with one, each on a new spare.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import time

@@ -4,8 +4,6 @@ uv is several times faster than pip, but does not read pip's configuration. So p
 pip does the work whenever one of them has no translation: uv must never contact an index that pip would not.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """Shared test configuration: fixtures for real servers, and Hypothesis profiles."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 
@@ -78,7 +76,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Fail a test that the manual names as the origin of some output, unless it has checked that output."""
     outputs.checked.clear()
     yield

@@ -15,8 +15,6 @@ The tables region and pauses imitate a cloud region, which needs root, cc and ip
 The exit code is 1 if a measurement fails. A missed target is reported but does not change the exit code.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -1,7 +1,5 @@
 """The set-ups that the benchmark compares."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final

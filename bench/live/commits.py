@@ -1,7 +1,5 @@
 """Measuring commits while the source waits for semi-sync, or for its group."""
 
-from __future__ import annotations
-
 from bench.live import group_replication, semi_sync
 from bench.live.deployment import Deployment
 from bench.live.results import Measurement

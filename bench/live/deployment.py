@@ -1,7 +1,5 @@
 """Starting and stopping the processes of one set-up."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

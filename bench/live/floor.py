@@ -9,8 +9,6 @@ usage:
   python -m bench.live.floor leader FILE SOURCE_PORT FOLLOWER_PORT...
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

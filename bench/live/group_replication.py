@@ -1,7 +1,5 @@
 """Proves that a replication group stayed whole during a measurement."""
 
-from __future__ import annotations
-
 from bench.live.errors import BenchmarkError
 from support.servers.groups import MEMBERS, online_members
 

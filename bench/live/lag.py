@@ -1,7 +1,5 @@
 """Measuring the lag from a commit on the source to its arrival at readers."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Measuring how long an application's commits wait when the leader changes or is in trouble."""
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """Drawing results as SVG line charts."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import defaultdict

@@ -5,8 +5,6 @@ same position and therefore receive the same bytes. Only the first keeps them, t
 records the size and time of each read, and a running CRC that proves it received what the first one did.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl
@@ -97,7 +95,7 @@ class Readers:
                 reader = readers[descriptor]
                 try:
                     size = reader.sock.recv_into(buffer)
-                except (BlockingIOError, ssl.SSLWantReadError):
+                except BlockingIOError, ssl.SSLWantReadError:
                     continue
                 if not size:
                     self._index.update(self._stream)  # Raises the server's error message, if it sent one.

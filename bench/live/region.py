@@ -1,8 +1,5 @@
 """Imitating a cloud region, where each process has a zone and a network disk of its own. Needs root, cc and ip."""
 
-from __future__ import annotations
-
-import ctypes
 import fcntl
 import os
 import struct
@@ -22,7 +19,6 @@ ROUND_TRIP: Final = 0.001
 _SYNC_NS: Final = 1_000_000
 
 _DEVICE: Final = "region"
-_CLONE_NEWNET: Final = 0x40000000
 _TUNSETIFF: Final = 0x400454CA
 _TUN_WITHOUT_PACKET_INFO: Final = 0x1001
 # Outgoing TCP packets take the device. Their rule must come before the one for local addresses, so that moves.
@@ -95,16 +91,17 @@ def enter_region() -> Iterator[Region]:
 
 @contextmanager
 def _network_namespace() -> Iterator[None]:
-    libc = ctypes.CDLL(None, use_errno=True)  # os.unshare needs Python 3.12
     with Path("/proc/thread-self/ns/net").open("rb") as original:
-        if libc.unshare(_CLONE_NEWNET):
-            reason = os.strerror(ctypes.get_errno())
-            raise BenchmarkError(f"cannot create the region's network namespace: {reason}. Run the benchmark as root")
+        try:
+            os.unshare(os.CLONE_NEWNET)
+        except OSError as error:
+            raise BenchmarkError(
+                f"cannot create the region's network namespace: {error.strerror}. Run the benchmark as root"
+            ) from error
         try:
             yield
         finally:
-            if libc.setns(original.fileno(), _CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), "cannot leave the region's network namespace")
+            os.setns(original, os.CLONE_NEWNET)
 
 
 def _delay_packets(directory: Path, stack: ExitStack) -> Network:
@@ -119,5 +116,7 @@ def _delay_packets(directory: Path, stack: ExitStack) -> Network:
 
 
 def _compile(name: str, directory: Path, *options: str) -> Path:
-    subprocess.run(["cc", "-O2", *options, "-o", directory / name, Path(__file__).with_name(f"{name}.c")], check=True)
+    subprocess.run(
+        ["cc", "-std=gnu23", "-O2", *options, "-o", directory / name, Path(__file__).with_name(f"{name}.c")], check=True
+    )
     return directory / name

@@ -1,7 +1,5 @@
 """Measured figures, and their JSON form."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Self

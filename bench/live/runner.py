@@ -1,7 +1,5 @@
 """Running cases, each measurement next to that of its baseline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from itertools import cycle, groupby

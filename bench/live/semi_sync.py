@@ -1,7 +1,5 @@
 """Enabling semi-sync on a source, and proving from its counters that commits waited for it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

@@ -1,7 +1,5 @@
 """Finding the transactions in the bytes of a binlog dump, and computing their lag."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

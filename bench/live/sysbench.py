@@ -1,7 +1,5 @@
 """Finding sysbench, running its inserts, and parsing its report."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

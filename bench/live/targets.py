@@ -1,7 +1,5 @@
 """The figures that the live path must reach."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

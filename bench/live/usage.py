@@ -1,7 +1,5 @@
 """CPU time and memory of other processes, on Linux."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

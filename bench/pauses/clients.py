@@ -1,7 +1,5 @@
 """The clients: writers that load the source until it fails, and an application that waits for its next commit."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import socket

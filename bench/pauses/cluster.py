@@ -3,8 +3,6 @@
 The region has a network namespace of its own, so the nodes and HAProxy keep their default ports.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Gives the candidate a core of its own, as it has on a machine of its own."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

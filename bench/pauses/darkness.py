@@ -1,7 +1,5 @@
 """Takes processes out of the region as a power cut would: they stop, and no packet reaches or leaves their sockets."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Group Replication with three members. Applications try the members in turn, so no router adds to its pause."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

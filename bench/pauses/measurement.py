@@ -1,7 +1,5 @@
 """One run: load the source, make it fail, and time the pause until the next commit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """The rows of the table: what is set, how the source is loaded, and how it fails."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """Database servers with their vendor's defaults, which sync every commit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a measurement needs from a set-up that replaces its source by itself."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Measure the chosen rows in the imitated region, and print each as soon as it is known."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ If this directory is in PYTHONPATH, Python imports this module at startup. Real 
 tens of megabytes apart, and fetching so much live for each of 16 readers takes longer than the whole benchmark.
 """
 
-from __future__ import annotations
-
 from functools import partialmethod
 
 from kingbus_node.util.startup import limit_blas_threads

@@ -9,8 +9,6 @@ disconnects the replicas, stops the admin API and Raft, and syncs the log. A sec
 log then recovers as after any crash. If Kubernetes is deleting the whole cluster, the source is released before that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

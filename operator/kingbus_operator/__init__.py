@@ -11,5 +11,3 @@ The packages, from the inside out:
 
 Tests: ``tests/unit/operator/``, ``tests/operator/``, ``tests/e2e/``.
 """
-
-from __future__ import annotations

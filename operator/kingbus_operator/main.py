@@ -1,7 +1,5 @@
 """The command ``kingbus-operator``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

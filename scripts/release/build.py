@@ -4,8 +4,6 @@ Run `make release`, or `python -m scripts.release.build dist` with `tests` on th
 Archives are packed here, without file owners or times, because setuptools' sdist and `helm package` keep both.
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import hashlib
@@ -21,7 +19,6 @@ from pathlib import Path
 
 from scripts.release.image import EPOCH, ROOT, VERSION, Buildah
 from scripts.release.sbom import build_sbom
-from support import tarballs
 from support.tools import ToolMissing
 
 NAME = f"kingbus-{VERSION}"
@@ -48,7 +45,7 @@ def build_distributions(directory: Path) -> None:
         (wheel,) = made.glob("*.whl")
         shutil.copyfile(wheel, directory / wheel.name)
         with tarfile.open(made / f"{NAME}.tar.gz") as archive:
-            tarballs.unpack(archive, made)
+            archive.extractall(made)
         pack(made / NAME, NAME, directory / f"{NAME}.tar.gz")
 
 

@@ -2,13 +2,11 @@
 
 `make image` (`python -m scripts.release.image`, with `tests` on the path) uses Docker if its daemon responds. Otherwise
 it needs root on Debian. It unpacks buildah and debootstrap from Debian's packages into the cache, and replaces
-python:3.13-slim-bookworm with a base image of Debian's own Python 3.13. Nothing outside the cache changes: buildah's
-libraries are overlaid on /usr/lib in a private mount namespace.
+python:3.15-slim-trixie with a base image of Debian and conda-forge's Python. Nothing outside the cache changes:
+buildah's libraries are overlaid on /usr/lib in a private mount namespace.
 
 The build reads the machine's certificates and pip.conf, so that package mirrors work. Neither is part of the image.
 """
-
-from __future__ import annotations
 
 import argparse
 import json
@@ -22,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from support.paths import ROOT
-from support.tools import ToolMissing, cache_directory
+from support.tools import ToolMissing, cache_directory, conda_python
 
 from kingbus_node.demo.servers.packages import PackageError, system_mirrors, unpack
 from kingbus_node.demo.servers.releases import locked
@@ -34,7 +32,7 @@ USER = 10001
 EPOCH = 315532800
 """The timestamp of every file, as in the Dockerfile, which makes builds reproducible."""
 
-_BASE = "localhost/kingbus-base:trixie-2"
+_BASE = f"localhost/kingbus-base:trixie-python-{conda_python.VERSION}"
 _TOOLS_SUITE, _BASE_SUITE = "bookworm", "trixie"
 _PACKAGES = (
     "debootstrap", "buildah", "golang-github-containers-common", "golang-github-containers-image",
@@ -113,11 +111,11 @@ class Buildah:
             raise ToolMissing("no Debian mirror in the apt configuration to make a base image from")
         keyring = [f"--keyring={_KEYRING}"] if _KEYRING.is_file() else ["--no-check-gpg"]
         command = [str(self._tools / "usr/sbin/debootstrap"), "--variant=minbase", *keyring]
-        command += ["--include=ca-certificates,python3,python3-venv", _BASE_SUITE, str(directory), mirrors[0].uri]
+        command += ["--include=ca-certificates,netbase,tzdata", _BASE_SUITE, str(directory), mirrors[0].uri]
         environment = {**os.environ, "DEBOOTSTRAP_DIR": str(self._tools / "usr/share/debootstrap")}
         _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
-        (directory / "usr/bin/python").symlink_to("python3")
+        conda_python.add_to_image(directory)
         leftovers = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
         leftovers += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
         for leftover in (file for pattern in leftovers for file in directory.glob(pattern)):
@@ -211,7 +209,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make image", description="builds the container image from the Dockerfile")
     parser.add_argument("--archive", type=Path, help="also write it to this file, for docker load and ctr import")
     parser.add_argument(
-        "--base", help="base image (BASE_IMAGE); without Docker the default is made from Debian packages"
+        "--base", help="base image (BASE_IMAGE); without Docker the default is made from Debian and conda-forge"
     )
     options = parser.parse_args()
     try:

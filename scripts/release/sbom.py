@@ -4,8 +4,6 @@ Debian packages come from dpkg's status file, and Python packages from their met
 files, and are ten times the size of the product.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tarfile

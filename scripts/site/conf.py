@@ -1,7 +1,5 @@
 """The Sphinx configuration for `make site`. It builds the plain Markdown in docs/, which has no Sphinx markup."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

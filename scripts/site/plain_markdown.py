@@ -8,8 +8,6 @@
 - Headings keep the anchors that they have in the repository, which alerts and messages name.
 """
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The programs print one JSON object for each row change, with the keys that Maxwe
 or anything else for a new version of the row) and `data`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

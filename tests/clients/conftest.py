@@ -1,7 +1,5 @@
 """Sources with one node each, shared by the tests of a module."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The database `shop` with a table that the tool's user must not see, and a second database that it must not see."""
 
-from __future__ import annotations
-
 import re
 import threading
 

@@ -6,8 +6,6 @@ ZongJi's program does so only now and then. It exits at error 1236. After any ot
 connection, it resumes from the checkpoint.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import time

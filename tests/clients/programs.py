@@ -4,8 +4,6 @@ Go dependencies are pinned by go.sum, Java ones by pom.xml, and those of Node.js
 built into ``$KINGBUS_CACHE/clients``, and rebuilt when its sources change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -9,8 +9,6 @@ and gtids, or file and position. It prints one JSON object per line:
 - ``{"end": true}`` once it has read the row whose t is `until`
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

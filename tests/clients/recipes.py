@@ -1,7 +1,5 @@
 """The recipes for CDC tools in the manual, with the example addresses replaced by those of a test."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

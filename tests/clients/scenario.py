@@ -1,7 +1,5 @@
 """Runs a tool of `cdc_tools` under writes and faults, and compares its copy with the source."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """The database `shop`: an application that writes to it, changes of its schema, and the comparison of a copy."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from contextlib import closing, contextmanager, suppress

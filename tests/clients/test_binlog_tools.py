@@ -1,7 +1,5 @@
 """mysqlbinlog and mariadb-binlog print and store the same from a node as from the source."""
 
-from __future__ import annotations
-
 import functools
 import re
 import subprocess

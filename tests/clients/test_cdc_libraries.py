@@ -1,7 +1,5 @@
 """Each CDC library reads a real workload through a node, and ends up with the source's rows and GTIDs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

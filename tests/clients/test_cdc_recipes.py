@@ -1,7 +1,5 @@
 """Each CDC tool of the manual connects to one address, and ends with the source's rows despite failures."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -4,8 +4,6 @@ an earlier snapshot at the source, or from the log. test_cdc_recipes.py covers t
 The last test has the newest release take an incremental snapshot through a node.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

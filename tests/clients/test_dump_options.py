@@ -5,8 +5,6 @@ sql/slave.cc, sql/semisync_slave.cc, client/mysqlbinlog.cc and sql/sql_repl.cc, 
 sql/rpl_binlog_sender.cc. They are checked against what each release sends, what a dump reads, and the manual.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """When a replica connects twice, the node closes the older connection with the same error as a real source."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

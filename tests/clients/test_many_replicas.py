@@ -1,7 +1,5 @@
 """One node serves hundreds of replicas of different kinds promptly and completely, in bounded memory."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import ssl

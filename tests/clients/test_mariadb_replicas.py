@@ -1,7 +1,5 @@
 """MariaDB 10.11 and 11.8 as replicas, of MariaDB and of MySQL."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import pytest

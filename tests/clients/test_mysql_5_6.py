@@ -1,7 +1,5 @@
 """MySQL 5.6 as a replica and as a source."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """MySQL replicates through a node from a source of the same version, in each documented connection mode."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 

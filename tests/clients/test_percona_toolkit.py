@@ -1,7 +1,5 @@
 """The manual's recipe for pt-table-checksum, with replicas behind a node."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

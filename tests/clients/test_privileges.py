@@ -1,7 +1,5 @@
 """A node enforces privileges like a real server, with the same errors."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import closing

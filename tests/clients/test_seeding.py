@@ -1,7 +1,5 @@
 """A new replica is seeded by hand from a dump of the source, and then follows a node."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import run
 from support.manual.compatibility import Works

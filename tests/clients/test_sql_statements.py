@@ -2,8 +2,6 @@
 error codes and messages and, unless they describe the server itself, the same rows.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pymysql

@@ -1,7 +1,5 @@
 """CDC tools whose user has a table filter get exactly the allowed rows, and can resume wherever they have stopped."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

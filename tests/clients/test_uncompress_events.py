@@ -1,7 +1,5 @@
 """python-mysql-replication, which cannot read compressed events, gets every row as a user with `uncompress_events`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 

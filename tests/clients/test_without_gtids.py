@@ -1,7 +1,5 @@
 """CDC tools read a source without GTIDs through a node, by file and position."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -3,8 +3,6 @@
 A scenario sends its commands to the follower, and checks both the response and the effect.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Assertion rewriting for the helper modules of this directory."""
 
-from __future__ import annotations
-
 import pytest
 
 pytest.register_assert_rewrite("compatibility.commands", "compatibility.mixed_cluster", "compatibility.observe")

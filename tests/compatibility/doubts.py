@@ -1,7 +1,5 @@
 """Make a leader doubt that a candidate has all rows, and compare a candidate with the source."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

@@ -7,8 +7,6 @@ Each line of PATTERN is a regular expression. The command is killed once all of 
 It is a program of its own, because one process cannot import two versions of Kingbus.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A cluster of released and working-tree nodes between a real semi-sync source and a real replica."""
 
-from __future__ import annotations
-
 import itertools
 
 from support.servers import semi_sync

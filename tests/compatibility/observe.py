@@ -1,7 +1,5 @@
 """Queries that work the same on every version: the admin API, served binlogs and log verification."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -9,8 +9,6 @@ the encrypted archive switches to another source too.
 The files stand for what users have on disk. Record them once for a release, and never again to make a test pass.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import tarfile
@@ -223,8 +221,7 @@ def _files(directory: Path, pattern: str) -> Iterator[Path]:
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""  # Python 3.11.2 lacks `TarInfo.replace`
-    return member
+    return member.replace(uid=0, gid=0, uname="", gname="")
 
 
 def main() -> None:

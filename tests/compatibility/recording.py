@@ -3,8 +3,6 @@
 A tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile
@@ -14,7 +12,6 @@ from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from support import tarballs
 from support.nodes.processes import Placement
 
 from compatibility.versions import FIRST, WITH_DOUBTS, WITH_TUNING, Version, VersionedNode
@@ -83,7 +80,7 @@ def data_file(release: str, extension: str) -> Path:
 def extract(release: str, directory: Path) -> None:
     """Unpack the release's tarball into `directory`."""
     with tarfile.open(data_file(release, "tar.xz")) as archive:
-        tarballs.unpack(archive, directory)
+        archive.extractall(directory)
 
 
 def stored_metadata(data: Path) -> Metadata:

@@ -1,7 +1,5 @@
 """Releases without backups ignore those in their bucket, and this tree uses them after such a release moved on."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Releases with clone backups share them with this tree. The others neither load one, nor delete a dump for it."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Failovers and automatic rewinds in a cluster in which two of three nodes run a release."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

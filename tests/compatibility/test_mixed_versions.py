@@ -1,7 +1,5 @@
 """Nodes of a release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

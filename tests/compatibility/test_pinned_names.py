@@ -3,8 +3,6 @@
 A rename tool changes both ends at once, so other tests would pass while upgrades break. Add names here; remove none.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """Every public name since release 0.3.0 still exists. Other tests keep the reference pages equal to the code."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """`helm upgrade` replaces no object of the charts that a release has installed, on a real API server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

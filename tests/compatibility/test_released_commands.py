@@ -3,8 +3,6 @@
 The release's own CLI writes the backups and the journals.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The working tree opens the data directories and archives that each release wrote."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A `cluster/` directory that a release wrote, and the node that it installed, under the working tree's commands."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The operator takes over the clusters of a release without refusing a manifest or restarting a pod."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

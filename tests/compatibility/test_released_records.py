@@ -1,7 +1,5 @@
 """The working tree understands what a release has recorded about live servers: their tuning, and settled doubts."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """A log without GTIDs is shared with the releases that can read it, and never with those that assume GTIDs."""
 
-from __future__ import annotations
-
 import pytest
 from support.testbeds.chain import NO_GTIDS, Chain
 from support.workloads.workload import Workload

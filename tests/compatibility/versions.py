@@ -1,7 +1,5 @@
 """Node processes that run either a release or the working tree."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil
@@ -13,7 +11,6 @@ from enum import StrEnum
 from pathlib import Path
 
 import pytest
-from support import tarballs
 from support.commands import run
 from support.forking.client import allow_release
 from support.nodes.processes import ClusterProcess, NodeProcess
@@ -92,7 +89,7 @@ def export_folder(release: str, path: str, target: Path) -> Path:
     """Write a folder of the repository, as one of `RELEASES` had it, to `target`, and return that."""
     exported = run("git", "-C", ROOT, "archive", f"{RELEASES[release]}:{path}", text=False).stdout
     with tarfile.open(fileobj=io.BytesIO(exported)) as archive:
-        tarballs.unpack(archive, target)
+        archive.extractall(target)
     return target
 
 
@@ -115,7 +112,7 @@ def released_code(release: str) -> Path:
         partial = target.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
         with tarfile.open(fileobj=io.BytesIO(export.stdout)) as archive:
-            tarballs.unpack(archive, partial)
+            archive.extractall(partial)
         with (partial / _MARKER_FILE).open("a") as file:
             file.write(_MARKER_CODE)
         return partial.rename(target)

@@ -3,8 +3,6 @@
 The tests may run in any order: a test that changes the release or a Kubernetes node must restore it.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Generator, Iterator

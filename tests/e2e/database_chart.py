@@ -1,7 +1,5 @@
 """A release of the chart kingbus-mysql."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

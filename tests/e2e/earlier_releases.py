@@ -1,7 +1,5 @@
 """Earlier releases, taken from the git history, for upgrade tests."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import tarfile
@@ -9,7 +7,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from scripts.release.image import ROOT
-from support import tarballs
 from support.tools import cache_directory
 
 
@@ -31,7 +28,7 @@ class EarlierRelease:
                 return None
             new = directory.with_suffix(".new")
             with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
-                tarballs.unpack(archive, new)
+                archive.extractall(new)
             new.rename(directory)
         return directory
 

@@ -1,7 +1,5 @@
 """Helpers for the end-to-end tests: kubectl, a release of the chart, and a cluster with a source and replicas."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -15,7 +13,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
 import yaml
 from support import outputs
@@ -40,7 +37,6 @@ CHART = ROOT / "deploy" / "helm" / "kingbus"
 DOCUMENT = ROOT / "docs" / "tasks" / "kubernetes-set-up-a-cluster.md"
 SYSTEM_NAMESPACE = "kingbus-system"
 READER, PASSWORD = "reader", "reading"
-T = TypeVar("T")
 
 TIMEOUT = 240.0
 """Generous, for busy machines. Tests measure promised durations separately."""
@@ -407,7 +403,7 @@ class Sandbox:
         """Return the number of ready pods."""
         return sum(_is_ready(pod) for pod in self.pods())
 
-    def wait(self, condition: Callable[[], T | None], what: str) -> T:
+    def wait[T](self, condition: Callable[[], T | None], what: str) -> T:
         return wait_until(condition, TIMEOUT, what, interval=0.3, found=self.diagnostics)
 
     # Replicas
@@ -524,7 +520,7 @@ class Machine:
                 if any(form in groups for form in forms) and program != "pause":
                     start = (entry / "stat").read_text().rpartition(")")[2].split()[19]
                     found.append((int(start), int(entry.name)))
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
         return [pid for _, pid in sorted(found)]
 

@@ -1,7 +1,5 @@
 """Installs the operator of an earlier release, and upgrades it with the manual's commands."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ It writes until its input is closed. Each line of its output is JSON: the time o
 last the confirmed entries.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import sys

@@ -1,7 +1,5 @@
 """Runs the manifests of deploy/restore as pods."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -18,8 +18,6 @@ The cluster is the first of these:
 The tests run in the first node's network namespace, where they reach Services by name and pods reach their servers.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """MySQL servers in pods, and an application that writes to them through `<name>-source`."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator, Mapping

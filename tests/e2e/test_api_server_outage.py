@@ -1,7 +1,5 @@
 """The leader dies during a 30-second outage of the API server."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -1,7 +1,5 @@
 """`spec.archive` with a real object store: backups, the plugin's Jobs, deploy/restore, and the loss of all volumes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """`kubectl delete blc` deletes all of the cluster's objects, but its volumes only with `reclaim: Delete`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

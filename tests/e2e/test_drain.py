@@ -1,7 +1,5 @@
 """`kubectl drain`: the PodDisruptionBudget keeps a quorum while the pods move to other nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from e2e.helpers import KubectlError, Release, Sandbox, drained, kubectl

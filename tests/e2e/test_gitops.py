@@ -1,7 +1,5 @@
 """deploy/example, run from its manifests alone, while a writer and a reader use the Services."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Install the chart and the documented manifest, as a user would."""
 
-from __future__ import annotations
-
 from support.kube.api import with_field
 from support.servers.account import credentials
 

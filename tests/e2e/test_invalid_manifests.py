@@ -1,7 +1,5 @@
 """Every validation rule of the CRD rejects `kubectl apply` with a message that says what to do."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

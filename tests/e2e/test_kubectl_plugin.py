@@ -1,7 +1,5 @@
 """`kubectl kingbus` commands reach the pods, and the operator does not revert their changes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

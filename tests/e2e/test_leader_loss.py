@@ -1,7 +1,5 @@
 """The leader is deleted, killed or paused, and replicas get all transactions from its successor."""
 
-from __future__ import annotations
-
 import signal
 
 from e2e.helpers import Machine, Sandbox, kubectl

@@ -1,7 +1,5 @@
 """A MySQL 8.0 outside Kubernetes moves into the chart kingbus-mysql, under a writer and with a replica."""
 
-from __future__ import annotations
-
 import base64
 import time
 

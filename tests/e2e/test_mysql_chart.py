@@ -1,7 +1,5 @@
 """The chart kingbus-mysql under a writer: upgrades from its first release, routine changes, and a reinstallation."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from contextlib import closing, suppress

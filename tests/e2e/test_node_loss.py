@@ -1,7 +1,5 @@
 """A Kubernetes node loses power while it runs the leader and the active operator, or also the source."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Leader failover works without the operator, and a restarted operator finishes interrupted work."""
 
-from __future__ import annotations
-
 import json
 import signal
 import statistics

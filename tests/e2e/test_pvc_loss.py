@@ -1,7 +1,5 @@
 """Any node that loses its volume copies the log from the others."""
 
-from __future__ import annotations
-
 from e2e.helpers import Sandbox, kubectl
 from kingbus_operator.planning.observed import dig
 

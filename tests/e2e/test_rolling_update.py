@@ -1,7 +1,5 @@
 """A new image or configuration replaces the pods one at a time under load, and replicas lose nothing."""
 
-from __future__ import annotations
-
 from e2e.helpers import Sandbox, kubectl
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig

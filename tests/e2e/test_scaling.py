@@ -1,7 +1,5 @@
 """`kubectl scale`: 1, 3, 5 and 3 nodes again, under load."""
 
-from __future__ import annotations
-
 from e2e.helpers import Sandbox, kubectl
 
 

@@ -1,7 +1,5 @@
 """Rotated, wrong and missing credentials."""
 
-from __future__ import annotations
-
 import pymysql
 from support.servers.account import credentials
 

@@ -1,7 +1,5 @@
 """deploy/example after `kill -9` of its source. The test prints where the time goes until the next commit."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

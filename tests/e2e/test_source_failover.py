@@ -1,7 +1,5 @@
 """Failover for an existing StatefulSet, and what an application that writes through `<name>-source` then survives."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

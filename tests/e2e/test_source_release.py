@@ -1,7 +1,5 @@
 """With failover on, deleting the cluster releases the source, and stopping its pods does not."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

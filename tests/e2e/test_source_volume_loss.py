@@ -1,7 +1,5 @@
 """A source's pod that returns with an empty volume gets no application, is replaced, and becomes a candidate."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from pathlib import Path

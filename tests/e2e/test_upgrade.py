@@ -1,7 +1,5 @@
 """Upgrade from the previous release, with data and under load, using only the manual's commands."""
 
-from __future__ import annotations
-
 from support.kube.api import with_field
 from support.servers.account import credentials
 

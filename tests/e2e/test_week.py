@@ -1,7 +1,5 @@
 """The Kubernetes tutorial, and then a DBA's week with deploy/example, while an application writes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Runs `pod_writer`, and shows where the time goes between a fault and the next commit."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A DBA who follows the Kubernetes tutorial and then does routine tasks, on a copy of deploy/example."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Fixtures for the integration tests: a source and a node of each flavour, a shell, and an S3 server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

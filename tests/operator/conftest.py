@@ -1,7 +1,5 @@
 """Fixtures: one API server with the CRD for all operator tests, and a namespace for each test."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

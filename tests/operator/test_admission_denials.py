@@ -1,7 +1,5 @@
 """When a quota or policy denies one change, the operator reports it and carries out the others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from datetime import timedelta

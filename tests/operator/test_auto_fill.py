@@ -1,7 +1,5 @@
 """``source.failover.autoFill`` on a real API server, with the operator's published permissions."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The CronJob of ``spec.archive.backups`` on a real API server, with the operator's published permissions."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

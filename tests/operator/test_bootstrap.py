@@ -3,8 +3,6 @@
 Release 0.1.0 ended up with two clusters, or none, in these cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 

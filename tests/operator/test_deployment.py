@@ -4,8 +4,6 @@ They come from deploy/kustomize, which is the chart rendered with default values
 with the arguments, environment and ServiceAccount of its Deployment.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

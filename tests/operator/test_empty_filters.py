@@ -1,7 +1,5 @@
 """A template that renders an empty table filter gives no user more tables, through real kubectl and helm."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

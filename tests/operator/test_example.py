@@ -1,7 +1,5 @@
 """deploy/example is valid, and has what Kingbus's own commands would give its servers. tests/e2e runs it."""
 
-from __future__ import annotations
-
 import os
 
 import yaml

@@ -1,7 +1,5 @@
 """A BinlogCluster uses the Secrets of a database's own operator unchanged, and its pods get only the named keys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Objects that differ from what was applied, because admission mutates them or another writer reverts them."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

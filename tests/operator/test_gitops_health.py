@@ -1,7 +1,5 @@
 """The real kstatus library, and the manual's health check for Argo CD, judge the statuses that the operator writes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

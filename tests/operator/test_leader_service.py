@@ -1,7 +1,5 @@
 """Nodes update the leader Service on a real API server. The highest term wins, in whatever order they write."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Leader election between operators: one holds the Lease at a time, and a standby takes over."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import dataclass

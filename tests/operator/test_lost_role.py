@@ -1,7 +1,5 @@
 """With watchNamespaces, the operator's Role is deleted with its namespace. The metric and the plugin must say so."""
 
-from __future__ import annotations
-
 import asyncio
 
 from support.kube.api import eventually, minimal_cluster

@@ -1,7 +1,5 @@
 """The manual's page on managed sources: its manifests on a real API server, and its commands on an imitation of RDS."""
 
-from __future__ import annotations
-
 import re
 
 import yaml

@@ -1,7 +1,5 @@
 """Unusual values in a BinlogCluster are either rejected with a helpful message, or work."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Helm 3 and Helm 4 install, upgrade and roll back the chart kingbus-mysql on a real API server. tests/e2e runs it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """The manual's ``spec.networkPolicy`` on a real API server, with the operator's published permissions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import yaml

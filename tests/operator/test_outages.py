@@ -1,7 +1,5 @@
 """Two operator processes keep creating clusters after one is killed, and after an API server restart."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The API server accepts the Job that ``kubectl kingbus`` derives from the operator's StatefulSet."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

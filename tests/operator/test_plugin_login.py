@@ -1,7 +1,5 @@
 """``kubectl kingbus`` takes its login from the Secret that the BinlogCluster names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

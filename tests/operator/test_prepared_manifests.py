@@ -1,7 +1,5 @@
 """The API server accepts what ``source prepare`` writes, and the operator gives the nodes the same settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The operator hands out the read-only token, and the manual's role for on-call staff gives nothing more."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The two scenarios are long because their steps build on one another. `support.kube.pods` stands in for the kubelet.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The reconciler against a real API server, with only the RBAC rights that it is installed with."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The resource passes on why the StatefulSet's pods are refused. tests/e2e does the same with a real quota."""
 
-from __future__ import annotations
-
 import asyncio
 
 from support.kube.harness import new_harness

@@ -1,7 +1,5 @@
 """The API server accepts the manifests in deploy/restore, and they match the objects that the operator creates."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The CRD on a real API server: validation, defaults, and error messages that say what to do."""
 
-from __future__ import annotations
-
 import pytest
 from support.kube.api import Namespace, minimal_cluster, with_field
 from support.kube.invalid_specs import INVALID_CREATES, INVALID_UPDATES, UUID, one_user

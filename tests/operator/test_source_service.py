@@ -1,7 +1,5 @@
 """`<name>-source` and `<name>-read` against a real API server: routes, deletion, rights, and SourceRoutable."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """A job's changes of files reach the BinlogCluster and its Secrets, and no outdated manifest takes them back."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

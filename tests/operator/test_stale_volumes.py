@@ -1,7 +1,5 @@
 """Claims that only look like the cluster's, such as copies and old volumes, are neither used nor deleted."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Admission policies stop a tenant who may create BinlogClusters from gaining other rights through the operator."""
 
-from __future__ import annotations
-
 import pytest
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, eventually, minimal_cluster, wait_allowed, with_field

@@ -1,7 +1,5 @@
 """Objects of other applications do not increase the operator's memory use."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The manual's commands upgrade a Helm release and keep its values, and install a new one."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

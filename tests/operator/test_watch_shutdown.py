@@ -1,7 +1,5 @@
 """The watches stop their own tasks and no others, such as the one that releases the Lease."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

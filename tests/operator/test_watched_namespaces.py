@@ -1,7 +1,5 @@
 """An operator that is given a list of namespaces ignores all others."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

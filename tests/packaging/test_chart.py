@@ -1,7 +1,5 @@
 """The Helm chart, checked with helm itself. `make test-deploy` builds helm first if it is missing."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`make test-image`: run the Dockerfile's image as Kubernetes does, as non-root on a read-only file system."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Install the wheel as docs/tasks/install.md says, in temporary directories, and run the unit's command."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import shutil

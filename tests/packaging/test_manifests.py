@@ -1,7 +1,5 @@
 """deploy/kustomize and the other output of scripts/manifests are up to date, safe, and grant the needed RBAC."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The chart kingbus-mysql, checked with helm itself."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import ANY
 

@@ -1,7 +1,5 @@
 """The application Job and the exporter of the chart kingbus-mysql, run as rendered against a real MySQL."""
 
-from __future__ import annotations
-
 import gzip
 import ipaddress
 import os

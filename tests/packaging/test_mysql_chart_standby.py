@@ -1,7 +1,5 @@
 """What the chart kingbus-mysql renders for a standby."""
 
-from __future__ import annotations
-
 import pytest
 from support.manifests import find
 from support.paths import ROOT

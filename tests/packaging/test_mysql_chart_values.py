@@ -1,7 +1,5 @@
 """What the chart kingbus-mysql renders for accounts, init scripts, metrics and its NetworkPolicy."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

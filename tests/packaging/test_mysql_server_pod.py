@@ -1,7 +1,5 @@
 """The scripts of the chart kingbus-mysql that start, probe and stop a server, with a real mysqld."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -3,14 +3,11 @@
 Python decides at build time which system calls and constants it offers, and type checkers assume all of them.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import subprocess
 import sys
 
-import pytest
 from support.paths import ROOT
 from support.tools import conda_python
 
@@ -27,14 +24,11 @@ for name in json.load(sys.stdin):
 def standard_names(source):
     """Return the dotted names from the standard library that a module imports or uses, such as `os.eventfd`."""
     tree = ast.parse(source)
-    for node in ast.walk(tree):
-        if isinstance(node, ast.If) and "sys.version_info" in ast.unparse(node.test):
-            node.body, node.orelse = [], []  # mypy checks these against each version
     imported = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             imported |= {alias.asname or alias.name: alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module != "__future__":
+        elif isinstance(node, ast.ImportFrom):
             imported |= {alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names}
     names = set(imported.values())
     for node in ast.walk(tree):
@@ -50,10 +44,8 @@ def missing_in(python, names):
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("version", conda_python.VERSIONS)
-@pytest.mark.long(but="3.14")
-def test_conda_python_has_every_standard_name_that_kingbus_uses(version):
-    python = conda_python.ensure(version)
+def test_conda_python_has_every_standard_name_that_kingbus_uses():
+    python = conda_python.ensure()
     example = "import os\nfrom signal import pidfd_send_signal\nos.memfd_create(os.getcwd())"
     assert missing_in(python, standard_names(example)) == ["os.memfd_create", "signal.pidfd_send_signal"]
 

@@ -1,7 +1,5 @@
 """The artifacts of `make release`, except the image, which `make test-image` checks."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -60,7 +58,7 @@ def layer(directory: Path, files: dict[str, str]) -> str:
 def test_sbom_reflects_the_topmost_layers(tmp_path: Path) -> None:
     blobs = tmp_path / "blobs" / "sha256"
     blobs.mkdir(parents=True)
-    packages = "opt/kingbus/lib/python3.13/site-packages"
+    packages = "opt/kingbus/lib/python3.15/site-packages"
     status = "Package: {0}\nStatus: install ok installed\nArchitecture: amd64\nVersion: {1}\n\n"
     layers = [
         {
@@ -75,7 +73,7 @@ def test_sbom_reflects_the_topmost_layers(tmp_path: Path) -> None:
         },
     ]
     manifest = {"layers": [{"digest": layer(blobs, files)} for files in layers], "config": {"digest": "sha256:config"}}
-    (blobs / "config").write_text(json.dumps({"config": {"Env": ["PYTHON_VERSION=3.13.1"]}}))
+    (blobs / "config").write_text(json.dumps({"config": {"Env": ["PYTHON_VERSION=3.15.1"]}}))
     (blobs / "manifest").write_text(json.dumps(manifest))
     (tmp_path / "index.json").write_text(json.dumps({"manifests": [{"digest": "sha256:manifest"}]}))
     lock = "other==1 \\\n    --hash=sha256:00\n"
@@ -85,7 +83,7 @@ def test_sbom_reflects_the_topmost_layers(tmp_path: Path) -> None:
 
     found = {one.get("purl", one["name"]): one for one in made["components"]}
     libc, thing = "pkg:deb/debian/libc6@2%3A2.41%2Bx?arch=amd64&distro=debian-13", "pkg:pypi/some-thing@2.0"
-    assert set(found) == {"debian", libc, "pkg:generic/python@3.13.1", thing}
+    assert set(found) == {"debian", libc, "pkg:generic/python@3.15.1", thing}
     assert found[thing]["licenses"] == [{"expression": "MIT"}]
     (source,) = found[thing]["externalReferences"]
     assert [one["content"] for one in source["hashes"]] == ["aa", "bb"]

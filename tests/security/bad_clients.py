@@ -1,7 +1,5 @@
 """Misbehaving clients for a node's MySQL port."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

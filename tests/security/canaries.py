@@ -1,7 +1,5 @@
 """Recognizable secrets, and the encodings in which they could leak."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs a misbehaving client against a node, and checks that the node keeps serving others in bounded memory."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import closing

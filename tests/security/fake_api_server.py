@@ -3,8 +3,6 @@
 Server-side apply is a plain merge, and there is no authorization. `tests/operator` uses a real API server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

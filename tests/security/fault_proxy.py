@@ -1,7 +1,5 @@
 """A proxy in front of a real source that replaces its responses with faulty ones."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """Exercises a cluster, and searches its output and files for the secrets that it was given."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

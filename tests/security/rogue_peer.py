@@ -3,8 +3,6 @@
 A node that accepted it would send the replication password to that source.
 """
 
-from __future__ import annotations
-
 import secrets
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A fake source that tries to obtain the password of the account that logs in."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

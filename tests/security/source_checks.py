@@ -1,7 +1,5 @@
 """Gives a node a faulty source, and checks that the node reports the fault and recovers."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

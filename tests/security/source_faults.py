@@ -1,7 +1,5 @@
 """Faults of a source, each with the error message that the node must report for it."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

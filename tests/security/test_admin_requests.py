@@ -1,7 +1,5 @@
 """The admin API under requests that match or violate its OpenAPI document, and under malformed HTTP."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """A server cannot use PARSEC's parameters or a chain of plugin switches to get the password or to stall a node."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

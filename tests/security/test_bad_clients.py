@@ -1,7 +1,5 @@
 """While clients abuse a node's MySQL port, the node keeps serving others, in bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The operator survives a faulty API server, leaves unowned objects alone, leaks no secret, and recovers."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import json

@@ -1,7 +1,5 @@
 """A node survives malformed data from its source, keeps its log intact, reports the error, and then recovers."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -15,8 +15,6 @@ of replicas, configuration and users                here
 ==================================================  ==================================================================
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from pathlib import Path

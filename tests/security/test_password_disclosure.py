@@ -1,7 +1,5 @@
 """A server that impersonates the source gets no password, in any TLS mode and with any authentication flow."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A peer that reaches the Raft port without a node certificate can neither change nor learn anything."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A node leaks no secret in any output, nor a password hash that could be used in its place."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Run the simulator for many seeds. A failing seed prints its fault schedule and the command that replays it."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

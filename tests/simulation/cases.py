@@ -3,8 +3,6 @@
 Each case passes with the real code, and causes a violation when its rule is switched off (see ``mutations``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kingbus_node.raft.configuration import Member

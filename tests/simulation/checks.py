@@ -1,7 +1,5 @@
 """The invariants that must hold after every step, checked against a ledger of everything that was ever committed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from typing import Protocol

@@ -4,8 +4,6 @@ It implements ``Storage`` for the Raft core. It numbers its writes to track dura
 own tracking is under test.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ A rollback is detected by peers that remember a later state of the disk. A resta
 documented limit. So until a rollback is detected, no such peer is started, and one that remembers keeps running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 from typing import TYPE_CHECKING

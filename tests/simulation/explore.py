@@ -9,8 +9,6 @@ are left out. A broken connection loses the messages in flight to the side that 
 or never.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import sys
@@ -18,7 +16,7 @@ import time
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field, fields, is_dataclass, replace
-from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
@@ -33,8 +31,6 @@ from kingbus_node.store.durable import HardState
 
 from .disk import Text, bytes_of
 from .disk_faults import next_configurations
-
-T = TypeVar("T")
 
 NOW = 1.0
 """The clock never advances."""
@@ -139,7 +135,7 @@ def _attributes(part: object) -> list[str]:
     return [f.name for f in fields(part)] if is_dataclass(part) else sorted(vars(part))
 
 
-def _copy(obj: T, done: dict[int, Any]) -> T:
+def _copy[T](obj: T, done: dict[int, Any]) -> T:
     if id(obj) in done:
         return cast("T", done[id(obj)])
     if isinstance(obj, _PARTS):
@@ -172,11 +168,11 @@ def _freeze(obj: Any, known: set[int]) -> Hashable:
     return None if isinstance(obj, Settings) else obj
 
 
-Channel: TypeAlias = tuple[int, ...]
-Argument: TypeAlias = tuple[Any, ...]
-Sent: TypeAlias = tuple[tuple[int, int], ...]
+type Channel = tuple[int, ...]
+type Argument = tuple[Any, ...]
+type Sent = tuple[tuple[int, int], ...]
 """Pairs of receiver and message."""
-Step: TypeAlias = tuple[int, Sent, bool]
+type Step = tuple[int, Sent, bool]
 """The result of a step: the node's new state, what it sends, and whether it reconnects to all peers."""
 
 

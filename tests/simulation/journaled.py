@@ -4,8 +4,6 @@ Real files cannot lose power on demand, so every crash here is a process kill. N
 snapshot state differs from the store's. `tests/unit/store` tests both on real files.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import tempfile

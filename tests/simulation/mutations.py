@@ -4,8 +4,6 @@ A mutation is a subclass that overrides one method. ``Rules`` substitutes it for
 needs no hooks. Each mutation names a seed or case that fails with it, and so does the docstring of the rule.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -4,17 +4,14 @@ Each direction has two lanes, because short messages may overtake those with ent
 nothing until it is released, and then everything, like a connection that survives a partition.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from kingbus_node.raft.messages import Append, Buffer, Install, Message, decode, encode
 
-Deliver: TypeAlias = Callable[[str, str, Message], None]
+type Deliver = Callable[[str, str, Message], None]
 """Called with the receiver, the sender and the message."""
 
 

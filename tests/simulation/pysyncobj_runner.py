@@ -8,8 +8,6 @@ from the last 30 seconds.
 A command that pysyncobj has no equivalent for (restored disks, explicit bootstrap) ends the story.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import shutil

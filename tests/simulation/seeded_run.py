@@ -6,8 +6,6 @@ faults the cluster must converge. The drills then check what safety does not cov
 leader, a leader without a majority steps down, followers learn of commits immediately, and nothing is sent twice.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

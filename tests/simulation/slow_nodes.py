@@ -1,7 +1,5 @@
 """Scripted cases with slow nodes: the leadership must move if that helps the commits, and otherwise stay."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -9,8 +9,6 @@ For a transaction of one part, a reader that keeps up lends its connection to th
 `kingbus_node.source.live` does.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -19,8 +19,6 @@ messages are left out.
     > wait 5                     let 5 seconds pass
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A small part of `make explore`, and proof that the search detects violations."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """With any rule switched off, the simulator must find a violation."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

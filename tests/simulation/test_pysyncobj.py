@@ -1,7 +1,5 @@
 """The evidence for docs/decisions/0010: the stories on pysyncobj. A release that does better fails this test."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

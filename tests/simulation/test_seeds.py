@@ -1,7 +1,5 @@
 """Random fault schedules and scripted cases. None may violate an invariant."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The real code produces the transcript that is stored in each story file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The seed decides everything. Nothing depends on the real clock, string hashes or set order, so a seed replays exactly.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from bisect import bisect_left

@@ -6,8 +6,6 @@ must have been created once, the archive must have no gap, and nodes must serve 
 ``--outage 60`` instead makes the object store unusable for 60 minutes. Commits must continue throughout.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

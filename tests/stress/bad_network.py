@@ -4,8 +4,6 @@ The kernel drops the packets on arrival, so their sender learns nothing, and TCP
 root and nft. All processes share one address, so a host is the set of its ports.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

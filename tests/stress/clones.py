@@ -1,7 +1,5 @@
 """The clones of `make restores` and `make copies`: under writes and DDL, with a slow store and killed commands."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -11,8 +11,6 @@ Releases with clones then repeat each seed with one. It must be refused until th
 A failure prints the options that repeat it, with only the parts of the schema that it concerns.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -7,8 +7,6 @@ With ``--random``, each seed draws settings, a DBA's work, risks and a fault.
 Example: ``--rounds 100 --flavor mariadb --seed 7 --only frozen``. The seed determines the draws, but not the timing.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import random

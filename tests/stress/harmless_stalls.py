@@ -1,7 +1,5 @@
 """Ordinary work that stops or slows a source's commits. ``make quiet`` requires that none of it causes a failover."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import threading

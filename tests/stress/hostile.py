@@ -4,8 +4,6 @@ Each seed runs a malicious source against one node and malicious clients against
 cluster for leaked secrets. The summary has the counts, a node's peak memory, and an honest client's longest wait.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import Counter

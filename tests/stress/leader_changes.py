@@ -4,8 +4,6 @@ No client may see an error, and the source must stay the same. Half of the chang
 transfers and orderly restarts. The next change begins once all nodes are ready and every client has made progress.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import statistics

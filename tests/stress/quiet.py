@@ -8,8 +8,6 @@ On a bad network (``--loss 1 --outages 1``, as root), commits may pause, the lea
 leader may deny the route. The source must stay, and still no client may see an error.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import threading

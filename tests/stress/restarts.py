@@ -4,8 +4,6 @@ The cluster has ``crashed_after: 1s``. In the end the source must have every com
 then killed, which must be seen as a crash. Example: ``--rounds 50 --flavor mariadb``.
 """
 
-from __future__ import annotations
-
 import argparse
 from contextlib import ExitStack
 

@@ -4,8 +4,6 @@ Clients write concurrently, with slow statements and arbitrary SET TIMESTAMP val
 A pause blocks only their commits, so transactions stay open across it. Nothing here uses Kingbus.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Collection, Iterator

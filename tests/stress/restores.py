@@ -8,8 +8,6 @@ first third of the points, so it receives those late and in large entries. It an
 On MySQL, shorter runs with clones follow, one for each release that has them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

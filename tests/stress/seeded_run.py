@@ -1,7 +1,5 @@
 """Runs the rounds of consecutive seeds, on a new cluster after each failure and for each draw of settings."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 import time
@@ -10,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from support.failover.administrator import Administrator
 from support.testbeds.fixtures import Pool
@@ -27,10 +25,7 @@ class Drawn(Protocol):
     settings: object
 
 
-D = TypeVar("D", bound=Drawn)
-
-
-class Rounds(Protocol[D]):
+class Rounds[D: Drawn](Protocol):
     """The rounds of one cluster."""
 
     dba: Administrator
@@ -39,7 +34,7 @@ class Rounds(Protocol[D]):
         """Run a round, and describe its outcome. Raises an exception if a check fails."""
 
 
-class SeededRun(ABC, Generic[D]):
+class SeededRun[D: Drawn](ABC):
     """`only` has texts, separated by commas, that a draw's description must all contain. `options` are the other
     options of ``make failover`` that select this run.
     """

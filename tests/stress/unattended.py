@@ -1,7 +1,5 @@
 """The faults of ``make failover ARGS=--heal``, and the checks of what the cluster has done about them by itself."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

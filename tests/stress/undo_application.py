@@ -4,8 +4,6 @@ Mistakes write `price`, `weight`, `x` and `y`. Later work writes `stock` and `z`
 So it does the same in both, and the twin is the one right result of an undo.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter

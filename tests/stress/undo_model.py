@@ -1,7 +1,5 @@
 """The rules of `binlogs undo` from docs/reference/undo.md, on rows in memory. Nothing here uses Kingbus or a binlog."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple

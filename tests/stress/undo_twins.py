@@ -6,8 +6,6 @@
 4. After a refusal or a conflict, the next command is the one that Kingbus has printed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

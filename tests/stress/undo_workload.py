@@ -3,8 +3,6 @@
 Each row has a `tag` that never changes, which pairs a row before a statement with the same row after it.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter

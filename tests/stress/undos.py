@@ -4,8 +4,6 @@ A seed fixes the tables, the source's global time zone and sql_mode, and all sta
 run must write nothing. A replica of the node must end with the source's bytes. `undo_twins` has the second part.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

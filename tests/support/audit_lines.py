@@ -1,7 +1,5 @@
 """Reads audit lines, as dictionaries of their fields."""
 
-from __future__ import annotations
-
 import logging
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs a program, or the Kingbus CLI, to its end and captures its output."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -4,8 +4,6 @@ CPU time includes servers and nodes: the test process, the children it has waite
 process that is orphaned between two measurements is missed. FILE gets one JSON object per line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

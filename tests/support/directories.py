@@ -3,8 +3,6 @@
 pytest keeps those of `tmp_path_factory` until the run ends, and the servers of all modules would fill the disk.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

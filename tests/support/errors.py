@@ -1,7 +1,5 @@
 """Expects an error by its code, so that a test does not depend on a message's words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

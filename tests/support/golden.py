@@ -3,8 +3,6 @@
 ``make docs`` rewrites them. Otherwise a test fails with a diff if a file is out of date.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import textwrap

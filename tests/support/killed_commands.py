@@ -1,7 +1,5 @@
 """Runs Kingbus commands that are killed at random moments, and then run again."""
 
-from __future__ import annotations
-
 import copy
 import os
 import random

@@ -1,7 +1,5 @@
 """Helpers that find objects in Kubernetes manifests and check the restricted Pod Security Standard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 Object = dict[str, object]

@@ -1,7 +1,5 @@
 """Reads the repository's Markdown files."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

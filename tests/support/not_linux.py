@@ -3,8 +3,6 @@
 python not_linux.py CODE [ARGUMENT...]
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib
 import os

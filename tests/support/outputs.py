@@ -8,8 +8,6 @@ Each line of a block must occur in the real output, in any order, so further lin
 sizes, ids, plurals, spacing and which node leads may differ. ``…`` stands for omitted lines, or for part of a line.
 """
 
-from __future__ import annotations
-
 import difflib
 import fcntl
 import functools

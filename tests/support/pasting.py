@@ -1,7 +1,5 @@
 """Pastes advice into a real shell."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

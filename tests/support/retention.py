@@ -1,7 +1,5 @@
 """A retention controller whose inputs a test chooses."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from kingbus_node.retention.controller import INTERVAL, NO_ARCHIVE, RetentionController

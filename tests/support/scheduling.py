@@ -5,8 +5,6 @@ one more ordinary worker would raise the peak load, and with it the chance that 
 runs out of tests may take some of them.
 """
 
-from __future__ import annotations
-
 import pytest
 from xdist.scheduler.worksteal import MIN_PENDING, WorkStealingScheduling
 

@@ -1,7 +1,5 @@
 """Decides which tests run: the markers `long`, `on_request` and `namespaces`, the two parts of CI, and its shards."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

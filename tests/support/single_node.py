@@ -1,7 +1,5 @@
 """A single-member Raft cluster on a log, without the rest of a node, for tests and benchmarks."""
 
-from __future__ import annotations
-
 import threading
 
 from kingbus_node.cluster.cluster import Cluster

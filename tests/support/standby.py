@@ -1,7 +1,5 @@
 """A cluster with servers of its own, which is a standby of another server or cluster, or can become one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The proxy with which tests cut connections at a chosen byte."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, closing
 

@@ -1,7 +1,5 @@
 """A run must not keep the servers of the modules that have passed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Shared helpers live in modules without tests, so that a test file can change without breaking another."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

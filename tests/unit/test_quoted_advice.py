@@ -4,8 +4,6 @@ The rule reads each string together with its values, whether it takes them by f-
 `Message`.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """The proxy with which the tests of table filters cut dumps between two events."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

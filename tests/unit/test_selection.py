@@ -1,7 +1,5 @@
 """The choice of tests: the entries of quick.txt, the shards, and runs without root."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from types import SimpleNamespace

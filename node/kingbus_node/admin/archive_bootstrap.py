@@ -12,8 +12,6 @@
 With ``continue_archive``, the cluster starts empty only once the store has shown that it holds no binlogs.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import shutil

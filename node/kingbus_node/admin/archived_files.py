@@ -1,7 +1,5 @@
 """Reads the times and GTIDs of binlog files that are only in the archive, in the background."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -11,8 +11,6 @@
    therefore be an IP address, ``localhost`` or the name in ``admin.advertise``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

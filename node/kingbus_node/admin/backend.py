@@ -1,7 +1,5 @@
 """Supplies the responses of the admin API, and the counters behind the metrics, from a running node's components."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import time

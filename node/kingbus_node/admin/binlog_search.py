@@ -8,8 +8,6 @@ are the times of statements. Where commit times are logged (`binlog.commit_time`
 them. If the source's clock was set back, a time occurs twice, and the search may return the later occurrence.
 """
 
-from __future__ import annotations
-
 import datetime
 import logging
 import time

@@ -2,10 +2,8 @@
 so none may hold a secret.
 """
 
-from __future__ import annotations
-
 import json
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, field_validator
@@ -23,7 +21,6 @@ class _Body(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
-_BodyT = TypeVar("_BodyT", bound=_Body)
 _NodeAddress = Annotated[str, AfterValidator(lambda text: with_port(text, RAFT_PORT))]
 _ServerAddress = Annotated[str, AfterValidator(lambda text: with_port(text, MYSQL_PORT))]
 
@@ -258,7 +255,7 @@ class RepairRequest(_Body):
     )
 
 
-async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
+async def read_body[BodyT: _Body](request: web.Request, model: type[BodyT]) -> BodyT:
     """Parse the request body as `model`. Raises ``CommandRejected`` with 400, 415 or 422 if it is invalid."""
     if request.content_type != "application/json":
         # This also blocks cross-site requests: browsers send this content type only after a CORS preflight.

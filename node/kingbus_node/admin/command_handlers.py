@@ -1,7 +1,5 @@
 """The HTTP handlers for commands and searches. They may wait a minute for a quorum, so they have their own threads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools
@@ -10,7 +8,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http import HTTPStatus
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -36,7 +33,6 @@ _START_TIMEOUT = 10.0
 """How long a command may wait for a thread and for a leader. A formerly standalone node may need 5 s to be elected."""
 _RETRY_INTERVAL = 0.1
 _PROGRESS_SECONDS = 1.0
-_T = TypeVar("_T")
 
 
 class CommandHandlers:
@@ -235,7 +231,7 @@ class CommandHandlers:
         await self._run(request, work)
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
-    async def _run(self, request: web.Request, work: Callable[[], _T]) -> _T:
+    async def _run[T](self, request: web.Request, work: Callable[[], T]) -> T:
         """Run a command in a thread, retrying while there is no leader. The command is rejected unless it starts within
         `_START_TIMEOUT` and while its client is connected: a late start could undo a newer command.
         """
@@ -243,7 +239,7 @@ class CommandHandlers:
         context = contextvars.copy_context()  # it holds the audit entry
         leaderless: LeaderlessError | None = None
 
-        def start() -> _T:
+        def start() -> T:
             if request.transport is None or time.monotonic() > deadline:
                 raise leaderless or CommandRejected(
                     "too many commands are running: nothing was done", Rejection.UNAVAILABLE, retryable=True

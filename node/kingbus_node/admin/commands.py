@@ -1,7 +1,5 @@
 """Administrative commands. Any node accepts them; the leader validates, proposes, and waits for the commit."""
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import json
@@ -12,7 +10,7 @@ from dataclasses import replace
 from functools import wraps
 from inspect import signature
 from types import MethodType
-from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
+from typing import Concatenate, Final, cast
 
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.placement import Place
@@ -62,25 +60,23 @@ _ELECTION_WAIT: Final = 10.0  # how long a SQL client waits for a leader to be e
 _CONNECT_WAIT: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-_Command: TypeAlias = "Callable[Concatenate[AdminCommands, _P], _T]"
+type _Command[**P, T] = Callable[Concatenate[AdminCommands, P], T]
 _FORWARDED: Final[dict[str, dict[str, Callable[..., object]]]] = {}  # by stream and name
 
 
-def _on_leader(name: str, stream: str = _COMMAND_RPC) -> Callable[[_Command[_P, _T]], _Command[_P, _T]]:
+def _on_leader[**P, T](name: str, stream: str = _COMMAND_RPC) -> Callable[[_Command[P, T]], _Command[P, T]]:
     """Make a method run on the leader, whichever node it is called on, and raise its errors as `CommandRejected`.
     The peer protocol includes `name`, `stream`, the order of the arguments, and the fields of the result.
     """
 
-    def decorate(method: _Command[_P, _T]) -> _Command[_P, _T]:
+    def decorate(method: _Command[P, T]) -> _Command[P, T]:
         command = _FORWARDED.setdefault(stream, {})[name] = as_rejection()(method)
 
         @wraps(method)
-        def forward(self: AdminCommands, /, *arguments: _P.args, **options: _P.kwargs) -> _T:
+        def forward(self: AdminCommands, /, *arguments: P.args, **options: P.kwargs) -> T:
             bound = signature(method).bind(self, *arguments, **options)
             bound.apply_defaults()
-            return cast("_T", self._forwarders[stream](MethodType(command, self), *bound.args[1:]))
+            return cast("T", self._forwarders[stream](MethodType(command, self), *bound.args[1:]))
 
         return forward
 

@@ -6,8 +6,6 @@ they are accepted. At the limit, the address with the most connections loses one
 client can lock others out, and probes always get in.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -100,7 +98,7 @@ class ConnectionLimiter:
         for _ in range(_BACKLOG):
             try:
                 connection, address = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:  # no descriptors are left
                 loop.remove_reader(listener)

@@ -1,13 +1,11 @@
 """Decompresses the body of an authorized request. aiohttp would do that for refused ones too, and without a limit."""
 
-from __future__ import annotations
-
 import zlib
+from compression import zstd
 
 from aiohttp import web
 
 from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.zstd import zstd
 
 
 async def read_content(request: web.Request) -> bytes:

@@ -1,7 +1,5 @@
 """The schema names and response field descriptions for OpenAPI and the manual. For requests, see `admin.bodies`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -2,8 +2,6 @@
 transactions that the log already had, the gap is not padded, as with ``mysqlbinlog --raw``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Final

@@ -8,8 +8,6 @@ A risky placement is no problem in that sense: the cluster works, and rollouts a
 the words "all is well".
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The last hour of throughput and lag, which each leader keeps in memory for the status page's plots."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -6,8 +6,6 @@ or renamed, lacks what a new source skipped, and may count transactions that are
 which of a segment's own transactions precede the file, and only if one series of files wrote the whole segment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -143,7 +141,7 @@ def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
                 executed = parse_previous_gtids(event, checksum)
             elif event[4] == EventType.GTID_LIST:
                 executed = parse_gtid_list(event, checksum)
-    except (BinlogError, ValueError):
+    except BinlogError, ValueError:
         return None
     return _Head(description.header.timestamp, executed)
 

@@ -8,8 +8,6 @@ Label values are bounded: ``replica`` is a connected replica (it keeps its label
 ``code`` is an error number that nodes send, ``member`` is a member of the cluster, and ``id`` is one of 50 files.
 """
 
-from __future__ import annotations
-
 import math
 import platform
 from collections.abc import Iterable, Iterator, Sequence

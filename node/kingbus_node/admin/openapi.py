@@ -1,7 +1,5 @@
 """The OpenAPI 3.1 document of the admin API, generated from the routes that the server serves."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -2,8 +2,6 @@
 token. Its Content-Security-Policy allows only its own script and styles, so a replica's user name cannot inject any.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

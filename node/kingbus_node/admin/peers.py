@@ -2,8 +2,6 @@
 limits the response to local state, and the client's ``Authorization`` header, because all nodes share their tokens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

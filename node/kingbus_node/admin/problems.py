@@ -1,7 +1,5 @@
 """Formats every error of the admin API as RFC 9457 problem details."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
@@ -25,7 +23,7 @@ def mute_bad_request_logs() -> None:
 
 def _is_server_error(record: logging.LogRecord) -> bool:
     # Before any middleware runs, aiohttp quotes an unknown Expect header, which fails if that is not UTF-8.
-    return record.exc_info is None or not isinstance(record.exc_info[1], HttpProcessingError | UnicodeEncodeError)
+    return not record.exc_info or not isinstance(record.exc_info[1], HttpProcessingError | UnicodeEncodeError)
 
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

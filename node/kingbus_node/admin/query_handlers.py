@@ -1,7 +1,5 @@
 """The HTTP handlers that need no leader: probes, metrics, status, replicas and binlog downloads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -9,7 +7,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http import HTTPStatus
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -32,7 +29,6 @@ logger = logging.getLogger(__name__)
 
 _PROBE_THREADS = 2
 _RECHECK_SECONDS = 0.1
-_T = TypeVar("_T")
 
 
 class QueryHandlers:
@@ -87,11 +83,11 @@ class QueryHandlers:
                 headers |= {"Kingbus-Full-Readers": ",".join(full), "Kingbus-Open-Count": str(len(readers) - len(full))}
         return web.Response(status=HTTPStatus.NO_CONTENT, headers=headers)
 
-    async def _probe(self, check: Callable[[], _T]) -> _T:
+    async def _probe[T](self, check: Callable[[], T]) -> T:
         """Run a health check in the probe threads, so that it does not queue behind requests that wait for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._probe_threads, check)
 
-    async def _read(self, read: Callable[[], _T], threads: ThreadPoolExecutor | None = None) -> _T:
+    async def _read[T](self, read: Callable[[], T], threads: ThreadPoolExecutor | None = None) -> T:
         """Call `read` in a thread. Raises ``CommandRejected`` if the node is blocked, or becomes so meanwhile."""
         self._node.check_responsive()
         result = asyncio.get_running_loop().run_in_executor(threads, read)

@@ -1,7 +1,5 @@
 """The current position of a connected replica, and the age of the events it has not been sent."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Writes the audit lines of HTTP requests: see `util.audit`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Final

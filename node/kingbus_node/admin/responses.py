@@ -1,18 +1,12 @@
 """Writes the JSON responses of the admin API, with typed messages for the clients that ask for them."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from aiohttp import web
 
 from kingbus_node.api.typed_messages import TYPED_JSON, encode_messages
 from kingbus_node.util.adapters import adapter, to_json_value
 
-_T = TypeVar("_T")
 
-
-def typed_response(request: web.Request, kind: type[_T], value: _T) -> web.Response:
+def typed_response[T](request: web.Request, kind: type[T], value: T) -> web.Response:
     """Respond with a value of one of the types in `api`."""
     if _accepts_typed_messages(request):
         return json_response(request, to_json_value(kind, value))

@@ -1,7 +1,5 @@
 """The route table of the admin API. The server and the OpenAPI document are both built from it."""
 
-from __future__ import annotations
-
 import functools
 import json
 

@@ -1,7 +1,5 @@
 """Answers the requests of the serve processes, on any node."""
 
-from __future__ import annotations
-
 import logging
 
 from kingbus_node.admin import status as admin_status

@@ -6,8 +6,6 @@
 - ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``error_middleware``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

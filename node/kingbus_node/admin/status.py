@@ -1,7 +1,5 @@
 """Builds the views of members, replicas and binlogs, and the row of SHOW REPLICA STATUS. It only reads."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

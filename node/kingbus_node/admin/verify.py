@@ -1,7 +1,5 @@
 """Runs ``POST /v1/verify``: verifies the log in a subprocess, which is killed when the request ends."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The responses about binlog files, the log on disk, and the archive."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

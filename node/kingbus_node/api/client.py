@@ -2,13 +2,11 @@
 know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from itertools import dropwhile
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 from urllib.parse import quote, urlencode
 
 from kingbus_node.api import verification
@@ -30,7 +28,6 @@ _PROBE_TIMEOUT: Final = 3.0
 
 _BINLOG_PAGE: Final = 10  # files; the node downloads an object for each that is only in the archive
 _MAX_QUERY: Final = 2000  # characters that fit into a URL, also when they are escaped
-_T = TypeVar("_T")
 Download = AbstractContextManager[Callable[[int], bytes]]
 """Yields a function that reads up to n bytes, or b"" at the end."""
 
@@ -38,13 +35,13 @@ Download = AbstractContextManager[Callable[[int], bytes]]
 class AdminClient(AdminConnection):
     """A client of a cluster's admin API. Methods raise AdminError. Arguments are as in `admin.bodies`."""
 
-    def _typed(self, kind: type[_T], response: object) -> _T:
+    def _typed[T](self, kind: type[T], response: object) -> T:
         try:
-            return cast("_T", decode(kind, response, new_names=True))
+            return cast("T", decode(kind, response, new_names=True))
         except TypeError as error:
             raise AdminError(f"{self.url} sent an unexpected response ({error}): is this a Kingbus node?") from error
 
-    def _list(self, kind: type[_T], response: object) -> Sequence[_T]:
+    def _list[T](self, kind: type[T], response: object) -> Sequence[T]:
         return [self._typed(kind, item) for item in self._typed(list, response)]
 
     def _command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> object:

@@ -1,7 +1,5 @@
 """The responses about the cluster as a whole: its status, health and members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -3,8 +3,6 @@
 It uses no proxy and follows no redirect, so the token is sent only to the given addresses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import getpass
@@ -71,7 +69,7 @@ def reported_user() -> str:
         return name
     try:
         login = getpass.getuser()
-    except (KeyError, OSError):  # a container may run under an id without a name
+    except KeyError, OSError:  # a container may run under an id without a name
         login = str(os.getuid())
     return f"{login}@{socket.gethostname()}"
 
@@ -327,7 +325,7 @@ def _problem_in(response: http.client.HTTPResponse) -> Problem:
     """Return the problem of an error response: from its ``parts``, or else its ``detail``, or else the HTTP status."""
     try:
         body: object = json.loads(response.read())
-    except (ValueError, OSError, http.client.HTTPException):
+    except ValueError, OSError, http.client.HTTPException:
         body = None
     members = body if isinstance(body, dict) else {}
     detail = str(members.get("detail") or f"HTTP {response.status} {response.reason}")

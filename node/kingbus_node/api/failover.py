@@ -1,7 +1,5 @@
 """The responses about the managed servers: protection, promotions, drains and rejoins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto

@@ -1,7 +1,5 @@
 """The problems behind a health state: their type, their form in JSON, and how they are merged and summarized."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Names the obstacles to a node's restart, in phrases for users."""
 
-from __future__ import annotations
-
 from kingbus_node.api.cluster import Status
 
 

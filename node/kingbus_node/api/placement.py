@@ -1,7 +1,5 @@
 """Where the nodes and the managed servers run, and which losses the cluster survives."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal

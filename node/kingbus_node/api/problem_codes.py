@@ -1,7 +1,5 @@
 """The codes of the problems that the status reports."""
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 
 

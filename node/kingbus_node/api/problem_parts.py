@@ -3,8 +3,6 @@
 It always accompanies the problem's text, which is all that older releases send and read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

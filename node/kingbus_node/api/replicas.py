@@ -1,7 +1,5 @@
 """The responses about the cluster's replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

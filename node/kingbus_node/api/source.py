@@ -1,7 +1,5 @@
 """The responses about the source, and replication from it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto

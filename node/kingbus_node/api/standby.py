@@ -1,7 +1,5 @@
 """The responses about a standby cluster, whose source belongs to someone else, and about its takeover."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -8,8 +8,6 @@ message with commands is an object::
 A node of an older release ignores that request, so the receiver has to find the commands in its strings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

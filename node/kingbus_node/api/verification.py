@@ -1,7 +1,5 @@
 """The result of verifying a node's log: see `store.verify`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

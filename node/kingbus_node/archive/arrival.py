@@ -1,7 +1,5 @@
 """Finds the transaction with which the archive came to have a set of GTIDs, such as a backup's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

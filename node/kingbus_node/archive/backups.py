@@ -14,8 +14,6 @@ named like an archive, so releases without backups ignore them. Releases without
 those as parts, but delete them with their backup.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -26,7 +24,7 @@ from dataclasses import MISSING, asdict, dataclass, fields
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.cold import find_cold
@@ -56,7 +54,6 @@ _VERIFICATION: Final = "verification."  # precedes the id
 _ID: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{6}", re.ASCII)
 _BY_POSITION: Final = "dump_by_position"
 """The stored kind of a dump with a `Backup.position`. Older releases, which would go by its GTIDs, refuse it."""
-_T = TypeVar("_T")
 
 
 class BackupKind(StrEnum):
@@ -294,8 +291,9 @@ class BackupStore:
         """Read a record of ``backup verify``. Return None if it is gone or unreadable, which must stop no restore."""
         try:
             known = _known_fields(VerificationRecord, self.download(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")[0])
-            return VerificationRecord(**known | {"outcome": VerificationOutcome(known["outcome"])})
-        except (NoObjectError, ColdObjectError, ObjectError, KeyError, ValueError):
+            known["outcome"] = VerificationOutcome(known["outcome"])
+            return VerificationRecord(**known)
+        except NoObjectError, ColdObjectError, ObjectError, KeyError, ValueError:
             return None
 
     def verifications(self, near: Iterable[str] | None = None) -> list[VerificationRecord]:
@@ -311,7 +309,7 @@ class BackupStore:
     def delete_verification(self, record_id: str) -> None:
         self._bucket.remove(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")
 
-    def _in_parallel(self, requests: Iterable[Callable[[], _T]]) -> Iterator[_T]:
+    def _in_parallel[T](self, requests: Iterable[Callable[[], T]]) -> Iterator[T]:
         return in_parallel(self._bucket, requests, _TRANSFERS)
 
     def _read_parts(self, backup: Backup, suffix: str, numbers: Iterable[int]) -> Iterator[bytes]:

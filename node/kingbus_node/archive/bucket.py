@@ -2,8 +2,6 @@
 could overwrite each other's. `Bucket.probe` tests this before anything is uploaded.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import os
@@ -103,7 +101,7 @@ class Bucket:
             return _create_file(self._directory, name, data)
         try:
             obstore.put(self._store, name, data, mode="create", use_multipart=False)
-        except (AlreadyExistsError, PreconditionError):
+        except AlreadyExistsError, PreconditionError:
             return False
         except (BaseError, OSError) as error:  # the client raises FileNotFoundError for every 404
             raise self._error("write to", error) from error

@@ -2,8 +2,6 @@
 out, the least recently opened are evicted; a reader that has one open can finish it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """The calls between the core and the archive process (`util.control`), and their arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

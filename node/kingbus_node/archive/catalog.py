@@ -5,8 +5,6 @@ writes a new part, and reads older entries from the old one. A part is valid fro
 first entry. Anything beyond that is ignored, because the old cluster may still be running and writing.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_right
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """The core process's side of the archive process: runs it, sends it requests, and tracks its progress."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -15,7 +13,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.util.children import ChildProcess
-from kingbus_node.util.control import CallError, ControlSocket, NoReplyError, P, R
+from kingbus_node.util.control import CallError, ControlSocket, NoReplyError
 
 _TIMEOUT: Final = 25.0
 _STORE_TIMEOUT: Final = 10.0  # a rewind waits for this, and the source may be unprotected meanwhile
@@ -107,7 +105,7 @@ class ArchiveClient:
         """Download such a file into `path`, which stays empty if there is none. Raises RetryLaterError."""
         self._call(10 * _TIMEOUT, ArchiveCommands.fetch_errant, file_id, path)
 
-    def _call(
+    def _call[**P, R](
         self, seconds: float, method: Callable[Concatenate[ArchiveCommands, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Wait until the archive process is ready, and call it, all within `seconds`."""

@@ -7,8 +7,6 @@ The metadata of a cold binlog object is unreadable too. A place in the log is th
 readable objects, and everything between those counts as needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

@@ -6,8 +6,6 @@ they remain in the log and replicas can still read them. If the archive has a ga
 the log, so that no reader skips transactions. The objects before the gap remain for point-in-time recovery.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import secrets

@@ -4,8 +4,6 @@
 The ID is a digest, by which the reader checks the whole.
 """
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

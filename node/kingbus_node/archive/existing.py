@@ -1,7 +1,5 @@
 """Watches for archives that earlier clusters left at ``archive.url``, while this node has no cluster."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -1,7 +1,5 @@
 """Finds single binlog files in the archive by bisection. Listing them all would take a request for each."""
 
-from __future__ import annotations
-
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, headers_in
 from kingbus_node.archive.verify import replay

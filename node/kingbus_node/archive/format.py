@@ -12,13 +12,12 @@ bound to the object's name. `about` includes the log's state before the first en
 interpreted without the earlier ones. The objects of backups have the same layout: see `backups`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
 import struct
 from collections.abc import Iterator, Mapping, Sequence
+from compression import zstd
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Final
@@ -31,7 +30,6 @@ from kingbus_node.store.entry import Header, Json, parse_header
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.crc import crc32
 from kingbus_node.util.text_files import read_text
-from kingbus_node.util.zstd import zstd
 
 _MAGIC: Final = b"KINGBUSP"
 _VERSION: Final = 1
@@ -150,7 +148,7 @@ class Keys:
             )
         try:
             return key.decrypt(data[:_NONCE], data[_NONCE:], f"{name}/{part}".encode())
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise ObjectError(f"cannot decrypt {name}: it was modified or renamed") from None
 
 

@@ -2,8 +2,6 @@
 listings that start after a given name, and caches a few pages for the sequential reads that follow.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from array import array

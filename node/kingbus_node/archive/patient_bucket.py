@@ -1,7 +1,5 @@
 """The object store client of commands. A node retries in its own loops, but a command would lose hours of work."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading
@@ -10,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.store_errors import OutageError
@@ -25,7 +23,6 @@ LONG_RETRY_TIMEOUT: Final = 900.0  # the same, once a backup or a load has begun
 _TICK_INTERVAL: Final = 0.1
 _FIRST_PAUSE: Final = 0.5
 _LONGEST_PAUSE: Final = 4.0
-_T = TypeVar("_T")
 
 
 class _Job:
@@ -41,7 +38,7 @@ class _Job:
         if threading.current_thread() is self._thread:
             self._tick()
 
-    def repeat(self, request: Callable[[], _T], error: OutageError) -> _T:
+    def repeat[T](self, request: Callable[[], T], error: OutageError) -> T:
         """Repeat a request that has failed with `error`."""
         deadline = time.monotonic() + self.retry_timeout
         backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
@@ -108,7 +105,7 @@ class PatientBucket(Bucket):
             raise OutageError(f"cannot write to {self.url}: it reports a conflict at {name}") from error
         return False
 
-    def _patiently(self, request: Callable[[], _T]) -> _T:
+    def _patiently[T](self, request: Callable[[], T]) -> T:
         job = self.job or _Job(RETRY_TIMEOUT, lambda: None)
         try:
             return request()
@@ -161,12 +158,12 @@ def is_awaited(bucket: Bucket) -> bool:
     return isinstance(bucket, PatientBucket) and bucket.down_since is not None
 
 
-def in_parallel(bucket: Bucket, requests: Iterable[Callable[[], _T]], threads: int) -> Iterator[_T]:
+def in_parallel[T](bucket: Bucket, requests: Iterable[Callable[[], T]], threads: int) -> Iterator[T]:
     """Yield the results of `requests` in order. Unlike `Executor.map`, take one only when a thread is free for it."""
     job = bucket.job if isinstance(bucket, PatientBucket) else None
-    running: deque[Future[_T]] = deque()
+    running: deque[Future[T]] = deque()
 
-    def first() -> _T:
+    def first() -> T:
         while job is not None and not wait([running[0]], _TICK_INTERVAL).done:
             job.tick()
         return running.popleft().result()

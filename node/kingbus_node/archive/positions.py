@@ -3,8 +3,6 @@
 Files have the names under which the cluster serves them. Unlike the source's own, those never recur, and always ascend.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import numpy as np

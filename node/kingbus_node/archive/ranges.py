@@ -4,8 +4,6 @@ The others are known from listings. Objects are numbered, so a deleted one shows
 log's state, so a break shows in every later one. Only `verify.Verification` without `skip` notices a corrupt object.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Chooses among the archives at one URL. Each cluster that continues another cluster's log adds an archive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -185,7 +183,7 @@ def with_binlogs(catalog: ArchiveCatalog, names: Sequence[str]) -> list[str]:
     for name in names:
         try:
             item = _inspect(ArchiveCatalog(catalog.bucket, catalog.keys, [Part(name, 1)]))
-        except (ObjectError, ColdObjectError):
+        except ObjectError, ColdObjectError:
             unreadable.append(name)
         else:
             if item is not None and item.end.file is not None:

@@ -1,7 +1,5 @@
 """Extracts the cause from the store clients' errors, which are long XML or debug dumps, and adds what to check."""
 
-from __future__ import annotations
-
 import html
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the client of each kind of object store from the settings, the credentials file and the environment."""
 
-from __future__ import annotations
-
 import base64
 import configparser
 import json
@@ -178,7 +176,7 @@ def read_aws_credentials(path: Path) -> S3Credential:
         profile = parser["default"]
         key, secret = profile["aws_access_key_id"], profile["aws_secret_access_key"]
         token = profile.get("aws_session_token") or None
-    except (configparser.Error, KeyError):
+    except configparser.Error, KeyError:
         raise BucketError(
             f"archive.credentials_file {path}: expected a section [default] with aws_access_key_id and "
             "aws_secret_access_key"
@@ -197,7 +195,7 @@ def _read_google_key(path: Path) -> str:
         key = json.loads(_credentials_text(path))
         fields = {name: str(key[name]) for name in ("client_email", "private_key_id", "private_key")}
         load_pem_private_key(fields["private_key"].encode(), None, unsafe_skip_rsa_key_validation=True)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise BucketError(
             f"archive.credentials_file {path}: expected the JSON key of a Google service account, with client_email, "
             "private_key_id and private_key"

@@ -1,7 +1,5 @@
 """Finds where binlog files start in the archive, with their times and GTIDs, without using the node's cache."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
@@ -30,7 +28,7 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
     """
     try:
         found = catalog.entries(index)
-    except (ObjectError, ColdObjectError):
+    except ObjectError, ColdObjectError:
         return None
     if found is None:
         return None

@@ -5,8 +5,6 @@ writer that finds an object already there compares it with its own log, and cont
 differ, a cluster that was copied from the same disks writes there too: archiving stops, and the conflict is reported.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Decides whether, and up to where, a backup can be rolled forward with the archive's binlogs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

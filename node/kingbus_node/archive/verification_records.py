@@ -1,7 +1,5 @@
 """The results of ``kingbus backup verify``, which `backups.BackupStore` keeps beside the manifests."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

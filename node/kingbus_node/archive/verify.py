@@ -4,8 +4,6 @@ Each entry must match its checksum and be a valid successor of the previous one.
 files and positions) must equal the result of all entries before it. This detects gaps and objects from another log.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The archive process. All object store traffic runs here, so that it never delays a semi-sync acknowledgement."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import select

@@ -22,5 +22,3 @@ Invalid input raises `errors.BinlogError`, which says what was expected, what wa
 
 Tests: ``tests/unit/binlog/``. Those of `invert` are in ``tests/unit/binlog/test_invert.py``.
 """
-
-from __future__ import annotations

@@ -4,8 +4,6 @@ The builders return a whole event including its header; `checksum` appends a CRC
 from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 
 from kingbus_node.binlog.checksum import with_checksum

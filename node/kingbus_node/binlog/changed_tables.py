@@ -6,8 +6,6 @@ counts as code, and a statement that is not understood may change `ANY_TABLE`. T
 stored functions, views and foreign keys change in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -96,7 +94,7 @@ def changed_tables(statement: Statement) -> list[TableChange]:
     for text in statement.readings:
         try:
             changes += ChangeParser(text, statement).changes()
-        except (NotUnderstoodError, RecursionError):
+        except NotUnderstoodError, RecursionError:
             changes.append(TableChange(ANY_TABLE, _ANY_KIND))
     return list(dict.fromkeys(changes))
 

@@ -13,8 +13,6 @@ block. If one is corrupt, it does so only by chance (1 in 2**32, as for any CRC3
 checked one by one to find the corrupt one.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

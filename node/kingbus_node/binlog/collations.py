@@ -1,7 +1,5 @@
 """The Python codec of each collation id of MySQL and MariaDB, from information_schema.COLLATIONS."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BINARY: Final = 63

@@ -1,7 +1,5 @@
 """Take many row images apart at once, column by column. `rows.read_image` does the same for one, ten times slower."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np

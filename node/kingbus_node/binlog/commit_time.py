@@ -4,8 +4,6 @@ MySQL 8.0 and later log it to the microsecond, and replicas pass it on (``origin
 ascend in a replica's binlog. MySQL 5.7 and MariaDB log only the second in which the transaction's last statement began.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import Buffer, EventType

@@ -4,12 +4,10 @@ Sources: MySQL's source documentation (libs/mysql/binlog/event/binlog_event.h), 
 Protocol"), and captures from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, IntFlag, StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 """A bytes-like object with one byte per item."""
 
 HEADER_LENGTH: Final = 19

@@ -1,7 +1,5 @@
 """The exceptions that this package raises."""
 
-from __future__ import annotations
-
 
 class BinlogError(ValueError):
     """Corrupt, truncated or unsupported binlog data or GTID text. `offset`: where in the input, if known."""

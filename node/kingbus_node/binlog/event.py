@@ -10,8 +10,6 @@ little endian. Layouts: libs/mysql/binlog/event/*.h in MySQL's source documentat
 MariaDB's knowledge base; checked against events captured from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final

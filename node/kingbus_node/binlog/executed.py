@@ -16,10 +16,7 @@
 the whole binlog state of the side that is asked. For a server or a mere position, use `dbserver.comparison`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeAlias
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
@@ -27,7 +24,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.util.gtid_text import normalize_gtids
 
-ExecutedSet: TypeAlias = GtidSet | MariadbState
+type ExecutedSet = GtidSet | MariadbState
 
 
 def executed_set(flavor: Flavor) -> ExecutedSet:

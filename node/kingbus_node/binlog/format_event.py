@@ -1,7 +1,5 @@
 """Compares FORMAT_DESCRIPTION events, which identify a binlog file because they hold the time of its creation."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH

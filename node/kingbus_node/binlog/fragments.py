@@ -4,8 +4,6 @@ After the header: the number of fragments and this one's number from 1 (each u32
 the row event (u64), and then a piece of that event. Source: "PARTIAL_ROW_DATA_EVENT" in MariaDB's documentation.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from functools import partial

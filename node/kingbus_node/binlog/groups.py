@@ -4,10 +4,8 @@ Each GTID event begins an event group (a transaction). These tables identify all
 used to compute the block's GTID set, and to skip the transactions that a replica already has.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -120,7 +118,7 @@ class MariadbGroups:
         )
 
 
-Groups: TypeAlias = MysqlGroups | MariadbGroups
+type Groups = MysqlGroups | MariadbGroups
 
 
 def mysql_groups(buf: Buffer, events: Events, checksummed: Bools) -> MysqlGroups:
@@ -204,7 +202,7 @@ def _uuid_indexes(uuids: npt.NDArray[np.void], known: dict[Source, int]) -> Ints
         return np.full(len(uuids), known.setdefault((uuids[0].tobytes(), ""), len(known)), dtype=np.int64)
     distinct, inverse = np.unique(halves, axis=0, return_inverse=True)
     codes = [known.setdefault((row.tobytes(), ""), len(known)) for row in distinct]
-    return np.array(codes, dtype=np.int64)[inverse.reshape(-1)]
+    return np.array(codes, dtype=np.int64).take(inverse.reshape(-1))
 
 
 def _check_size(events: Events, checksummed: Bools, rows: Ints, body: int, what: str) -> None:

@@ -16,13 +16,11 @@ The binary forms are little endian, and the same in COM_BINLOG_DUMP_GTID and PRE
   A server that has ever seen a tag always writes this form.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import repeat
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -32,7 +30,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid_base import Gtids
 from kingbus_node.binlog.intervals import Intervals
 
-Source: TypeAlias = tuple[bytes, str]
+type Source = tuple[bytes, str]
 """The origin of a sequence of GTID numbers: (16-byte UUID, tag or "")."""
 
 MAX_NUMBER: Final = 2**63 - 2

@@ -1,7 +1,5 @@
 """The base of the two flavors' GTID sets."""
 
-from __future__ import annotations
-
 from typing import Self
 
 from kingbus_node.binlog.errors import BinlogError

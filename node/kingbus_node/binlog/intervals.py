@@ -7,17 +7,14 @@
 3. A single change costs a binary search and a memmove. Operations on whole sets are vectorised.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from struct import pack
-from typing import TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 
-_Bools: TypeAlias = npt.NDArray[np.bool_]
+type _Bools = npt.NDArray[np.bool_]
 
 
 class Intervals:

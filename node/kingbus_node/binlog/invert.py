@@ -11,8 +11,6 @@
 `rows` describes the layout. Events are taken without their checksums. The functions raise BinlogError.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -208,7 +206,7 @@ def _inverse_rows(change: RowChange | RowRun) -> Sequence[bytes]:
         return [(change.after or b"") + (change.before or b"")]
     if change.before is None or change.after is None:
         return (change.before or change.after or [])[::-1]
-    return list(map(add, reversed(change.after), reversed(change.before)))
+    return list(map(add, reversed(change.after), reversed(change.before), strict=True))
 
 
 def joined(rows: Sequence[bytes], size: int) -> Iterator[bytes]:

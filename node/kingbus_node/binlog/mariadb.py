@@ -13,8 +13,6 @@ Binary, little endian: a u32 entry count (28 bits; the top four are flags), then
 and u64 sequence.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from struct import Struct

@@ -4,8 +4,6 @@ A replica does not copy events. It logs the transaction again, with its own tabl
 as rows instead of statements, and with some DDL respelled. It keeps the times, the tables, and the text of statements.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

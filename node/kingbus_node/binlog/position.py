@@ -4,10 +4,8 @@ Code that asks how far a log, a backup or a server has come takes a `Position`, 
 sets alone would not do: without GTIDs they are all empty, and every comparison of two passes.
 """
 
-from __future__ import annotations
-
 import re
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.util.gtid_text import FILE_POSITION
@@ -45,4 +43,4 @@ class FilePosition(NamedTuple):
         return 0 if number is None else int(number[1]), self.offset
 
 
-Position: TypeAlias = ExecutedSet | FilePosition
+type Position = ExecutedSet | FilePosition

@@ -7,9 +7,8 @@ use by default, and the zstd frame is padded to the size of the old one. RFC 887
 A transaction of any size takes bounded memory: a large one is compressed once to measure it, and again to send it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -17,7 +16,6 @@ from kingbus_node.binlog.constants import CHECKSUM_LENGTH
 from kingbus_node.binlog.filtering.events import Event, content_of, each_event, size_of, with_crc
 from kingbus_node.binlog.stream import CHUNK, MAX_BUFFERED, Reader, read_payload_header, unpack_payload
 from kingbus_node.binlog.table_ids import with_raised_id
-from kingbus_node.util.zstd import zstd
 
 _LEVELS: Final = (6, 9, 3, 13, 16, 19)  # the fast ones first; a higher level does not always give a smaller result
 _MAX_HEADER: Final = 1024  # bytes of the event before its packed events; servers write about 40

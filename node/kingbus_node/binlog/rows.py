@@ -11,10 +11,8 @@ JSON column of the table, which marks the values that are lists of modifications
 The functions take an event from its header up to, but without, its checksum, and raise BinlogError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType
 from kingbus_node.binlog.errors import BinlogError
@@ -166,7 +164,7 @@ def _read_image(data: Reader, columns: Sequence[tuple[int, Column]], limit: int,
     return cells
 
 
-_Layout: TypeAlias = tuple[tuple[tuple[int, int], ...], int]
+type _Layout = tuple[tuple[tuple[int, int], ...], int]
 """For each value with a length, the fixed bytes before it and the bytes of its length. Then the fixed bytes left."""
 
 

@@ -9,12 +9,10 @@ An item of a packet array is a u32. Bit 31 (`CONTINUATION`) marks a packet that 
 The other bits are the offset of the packet's header, so a buffer is at most 2 GiB.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -29,9 +27,9 @@ from kingbus_node.binlog.constants import (
 )
 from kingbus_node.binlog.errors import BinlogError
 
-Offsets: TypeAlias = npt.NDArray[np.uint32]
-Ints: TypeAlias = npt.NDArray[np.int64]
-Bools: TypeAlias = npt.NDArray[np.bool_]
+type Offsets = npt.NDArray[np.uint32]
+type Ints = npt.NDArray[np.int64]
+type Bools = npt.NDArray[np.bool_]
 
 CONTINUATION: Final = 0x80000000
 """Bit of a packet offset: the packet continues the event of the packet before it."""

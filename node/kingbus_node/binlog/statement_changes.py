@@ -4,8 +4,6 @@ With binlog_format = ROW, a transaction's body has only a few kinds of QUERY eve
 their first four bytes tell them apart. Any other statement there is taken for a change.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

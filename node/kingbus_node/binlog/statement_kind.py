@@ -1,7 +1,5 @@
 """Tell the kind of a statement from its first words."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens

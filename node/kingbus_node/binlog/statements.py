@@ -6,8 +6,6 @@ Nearly all statements are BEGIN or COMMIT, or can be ruled out by their first le
 rest are examined one by one.
 """
 
-from __future__ import annotations
-
 import zlib
 from struct import Struct
 from typing import Final

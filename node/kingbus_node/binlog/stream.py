@@ -4,11 +4,10 @@
 they do in a file and in a compressed transaction. The input is an iterable of chunks that may end anywhere.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from contextlib import suppress
 from itertools import chain, groupby, pairwise
 from typing import Final, NamedTuple, cast
@@ -16,7 +15,6 @@ from typing import Final, NamedTuple, cast
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.scan import Ints
-from kingbus_node.util.zstd import zstd
 
 CHUNK: Final = 1 << 20
 MAX_BUFFERED: Final = 4 << 20

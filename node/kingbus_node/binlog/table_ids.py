@@ -3,8 +3,6 @@
 A row event names its table by an id of six bytes, which a TABLE_MAP event before it defines.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

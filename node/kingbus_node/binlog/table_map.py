@@ -6,8 +6,6 @@ Layouts: libs/mysql/binlog/event/rows_event.h in MySQL's source documentation, a
 knowledge base; checked against MySQL 5.7 to 9.7 and MariaDB 10.11 and 11.8.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Table names, the kinds of change to a table, and the patterns with which users select tables."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

@@ -8,8 +8,6 @@ the value is in the next eight bytes. Signed integers keep the sign in the lowes
 takes two. (libs/mysql/serialization/readme.md; captured from MySQL 9.7.4.)
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import Buffer

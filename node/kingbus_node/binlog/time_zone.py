@@ -4,8 +4,6 @@ A server logs the session's time zone with each statement that has used it, such
 TIMESTAMP into a DATETIME. It also does so for some that merely convert a column's default there and back.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement, changed_tables

@@ -1,7 +1,5 @@
 """Read the tokens and table names of a statement that a server has executed, and that is therefore valid."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName

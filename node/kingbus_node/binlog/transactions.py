@@ -19,8 +19,6 @@ sql/slave.cc, Log_event::is_part_of_group; checked on MySQL 9.7.4 and MariaDB 10
 A transaction without a GTID event (gtid_mode=OFF before MySQL 5.7) is tracked from its BEGIN.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

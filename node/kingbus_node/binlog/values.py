@@ -6,8 +6,6 @@ is not. Formats: "Data Type Storage Requirements" in MySQL's manual, and sql-com
 in its source documentation.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import json
@@ -18,7 +16,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import lru_cache, partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.collations import BINARY, codec_of
 from kingbus_node.binlog.errors import BinlogError
@@ -26,7 +24,7 @@ from kingbus_node.binlog.rows import Cell, Row
 from kingbus_node.binlog.stream import MAX_BUFFERED, Reader, unpack_zlib
 from kingbus_node.binlog.table_map import DECIMAL_BYTES, INTEGERS, Column, ColumnType, TableMap, decimal_size
 
-Value: TypeAlias = "str | int | float | bool | list[Value] | dict[str, Value] | None"
+type Value = str | int | float | bool | list[Value] | dict[str, Value] | None
 
 _T = ColumnType
 _FRACTIONAL: Final = (_T.TIME2, _T.DATETIME2, _T.TIMESTAMP2)

@@ -1,7 +1,5 @@
 """Walk through the events of chosen types, each with its transaction, in bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from typing import Final, NamedTuple

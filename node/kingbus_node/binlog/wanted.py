@@ -1,7 +1,5 @@
 """The GTIDs that a user has named, which are ticked off as their transactions are found in a binlog."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent

@@ -19,8 +19,6 @@ the module or package of their name, such as `restore` and `backup`.
 Tests: ``tests/unit/cli/``, ``tests/integration/cli/``.
 """
 
-from __future__ import annotations
-
 from kingbus_node.cli.app import main
 
 __all__ = ["main"]

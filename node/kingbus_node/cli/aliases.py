@@ -1,7 +1,5 @@
 """The commands of ``kingbus source`` that ``kingbus failover`` offers too."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

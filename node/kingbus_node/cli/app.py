@@ -1,7 +1,5 @@
 """The top-level ``kingbus`` command. It exits with 1 for a failure (message on stderr) and 2 for a usage error."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Sequence

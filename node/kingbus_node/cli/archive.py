@@ -1,7 +1,5 @@
 """``kingbus archive``: shows the state of the archive, and verifies its objects."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """The program of the operator's Job for ``failover.autoFill``. Operators of other releases rely on its arguments."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """``kingbus candidates``: adds a failover candidate to a cluster, tunes or retires one, or compares them all."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs and prints ``kingbus candidates verify``, also for ``kingbus backup scheduled``. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 import click
 
 from kingbus_node.cli.job import JobOptions

@@ -1,7 +1,5 @@
 """``kingbus certs``: creates the certificates with which nodes authenticate to each other and to clients."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,11 +1,9 @@
 """The options that say which nodes a command talks to."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -18,9 +16,6 @@ from kingbus_node.util.addresses import ADMIN_PORT, with_port
 from kingbus_node.util.problems import Text
 
 _TYPED = ParameterSource.COMMANDLINE
-
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 
 
 class _Terminal(Display):
@@ -47,13 +42,13 @@ node_options = all_of(
 """The options that select a node and authenticate to it."""
 
 
-def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
+def with_client[**P, R](command: Callable[P, R]) -> Callable[..., R]:
     """Give a command an ``AdminClient`` as ``client``, built from `node_options` typed before or after its name."""
 
     @node_options
     @click.pass_context
     @functools.wraps(command)
-    def wrapped(context: click.Context, /, **options: object) -> _R:
+    def wrapped(context: click.Context, /, **options: object) -> R:
         root = context.find_root()
         given: dict[str, Any] = {}
         for name in ("url", "token_file", "ca_file"):

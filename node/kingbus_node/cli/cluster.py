@@ -1,7 +1,5 @@
 """``kingbus init``, ``members`` and ``leader``: bootstrap, membership and leadership."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import partial

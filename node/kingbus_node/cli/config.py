@@ -1,7 +1,5 @@
 """``kingbus config``: checks a node's configuration, and brings a cluster's files to its nodes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Tells whether a user receives a table, and why, for ``kingbus config check --table``."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName, split_pattern
 

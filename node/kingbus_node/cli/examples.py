@@ -1,7 +1,5 @@
 """An example for each command, at the end of its ``--help`` and in docs/reference/cli.md. A test parses them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -1,7 +1,5 @@
 """The error for commands that need the ``node`` extra of the distribution."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """``kingbus failover``: turns failover off, and has aliases for the failover commands of ``kingbus source``."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import sys

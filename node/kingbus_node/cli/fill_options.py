@@ -1,7 +1,5 @@
 """The options of the commands that fill a server and point it at the cluster."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import fields

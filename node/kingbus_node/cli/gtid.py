@@ -1,7 +1,5 @@
 """``kingbus gtid``: the cluster's GTID sets, and a calculator for such sets."""
 
-from __future__ import annotations
-
 import click
 
 from kingbus_node.api.client import AdminClient

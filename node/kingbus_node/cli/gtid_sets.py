@@ -1,7 +1,5 @@
 """Operations on GTID sets in text form. This module needs numpy, so commands import it only when they run."""
 
-from __future__ import annotations
-
 import click
 
 from kingbus_node.binlog.constants import Flavor

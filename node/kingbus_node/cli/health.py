@@ -1,7 +1,5 @@
 """Formats the cluster's health for ``kingbus status``: a short first line, then each problem once."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

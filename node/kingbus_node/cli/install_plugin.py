@@ -1,7 +1,5 @@
 """``kingbus source install-plugin``."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import click

@@ -1,7 +1,5 @@
 """Runs a job for a command: builds its context from the options, and reports its errors."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys
@@ -143,6 +141,6 @@ def ask(question: str) -> bool:
     try:
         with interruptible():
             return click.confirm(question, err=True)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         click.echo(err=True)  # no answer has ended the question's line
         return False

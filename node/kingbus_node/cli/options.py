@@ -1,20 +1,16 @@
 """The options and parameter types that several commands share."""
 
-from __future__ import annotations
-
 import functools
 import math
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.units import UnitError, format_duration, parse_duration
-
-_Command = TypeVar("_Command", bound=Callable[..., object])
 
 DIRECTORY: Final = "cluster"
 _DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
@@ -23,7 +19,7 @@ FILE: Final = click.Path(dir_okay=False, path_type=Path)
 DIR: Final = click.Path(file_okay=False, path_type=Path)
 
 
-def new_directory_option(purpose: str) -> Callable[[_Command], _Command]:
+def new_directory_option[Command: Callable[..., object]](purpose: str) -> Callable[[Command], Command]:
     """Return --to for a command that creates a directory, which must not take it from the environment."""
     return click.option(
         "--to", "directory", default=DIRECTORY, show_default=True, metavar="DIR", type=DIR, help=purpose
@@ -105,7 +101,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
         return seconds
 
 
-def all_of(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]:
+def all_of[Command: Callable[..., object]](*options: Callable[[Any], Any]) -> Callable[[Command], Command]:
     """Return one decorator that adds these options, in this order."""
     return lambda command: functools.reduce(lambda inner, option: option(inner), reversed(options), command)
 
@@ -132,7 +128,9 @@ node_file_option = click.option(
 """Passes the file, or None, to the command as ``config``, which `job.with_job` takes."""
 
 
-def table_option(purpose: str, flag: str = "--table", name: str = "tables") -> Callable[[_Command], _Command]:
+def table_option[Command: Callable[..., object]](
+    purpose: str, flag: str = "--table", name: str = "tables"
+) -> Callable[[Command], Command]:
     """Return a decorator that passes valid patterns to the command as `name`. `purpose` begins the help."""
     forms = "shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable."
     return click.option(

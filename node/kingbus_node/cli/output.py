@@ -4,8 +4,6 @@ Plain text is never wrapped or truncated, so that scripts can split it into colu
 its least important columns instead of breaking words.
 """
 
-from __future__ import annotations
-
 import datetime
 import json
 import re
@@ -209,7 +207,7 @@ def _styled(value: str) -> Text:
 
 def _aligned(rows: Sequence[Sequence[str]]) -> str:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)
 
 
 def text(value: object) -> str:

@@ -1,7 +1,5 @@
 """``kingbus passwords``: changes passwords and tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING

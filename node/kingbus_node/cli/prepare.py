@@ -1,7 +1,5 @@
 """``kingbus source prepare``: its options, and the work and the commands that it leaves to the user."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

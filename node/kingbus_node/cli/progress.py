@@ -1,7 +1,5 @@
 """Shows the steps and the progress of a job. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

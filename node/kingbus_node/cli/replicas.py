@@ -1,7 +1,5 @@
 """``kingbus replicas``: adds, verifies, lists, disconnects and forgets replicas."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Prints the result of ``kingbus replicas verify``. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``kingbus restore``: point-in-time recovery from the archive."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

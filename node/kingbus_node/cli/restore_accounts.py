@@ -1,7 +1,5 @@
 """``kingbus source restore-accounts``."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

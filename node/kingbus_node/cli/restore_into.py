@@ -1,7 +1,5 @@
 """Prints the plan and the result of ``kingbus restore --into``. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, assert_never

@@ -1,7 +1,5 @@
 """``kingbus setup``: writes the files for each host, and the script that installs them."""
 
-from __future__ import annotations
-
 import functools
 import tempfile
 from collections.abc import Callable, Iterator, Sequence

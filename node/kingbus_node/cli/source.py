@@ -1,7 +1,5 @@
 """``kingbus source``: replication settings, source switches and promotions."""
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable

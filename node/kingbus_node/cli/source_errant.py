@@ -1,7 +1,5 @@
 """``kingbus source errant``: the errant transactions that automatic rewinds have saved."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import partial
 from pathlib import Path

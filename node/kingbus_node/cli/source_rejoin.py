@@ -1,7 +1,5 @@
 """``kingbus source rejoin``: makes a former source a replica, if need be after a rewind or a rebuild."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """A spinner and a progress bar for commands that take a while."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

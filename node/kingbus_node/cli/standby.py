@@ -1,7 +1,5 @@
 """``kingbus source take-over`` and ``source hand-over``, and the rows of status about a standby."""
 
-from __future__ import annotations
-
 import sys
 
 import click

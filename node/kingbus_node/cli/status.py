@@ -1,7 +1,5 @@
 """``kingbus status``: shows the cluster's health and state, once or repeatedly."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import time

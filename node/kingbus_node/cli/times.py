@@ -4,8 +4,6 @@ This does not use dateutil, which guesses where a wrong guess replays the wrong 
 ``261215`` as 26 December 2015, ``UTC+2`` as two hours west, ``7`` as the 7th of this month, and drops unknown zones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -1,7 +1,5 @@
 """Keeps the user's command line, so that a suggested command can repeat it or its options."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """``kingbus users``: adds, lists and removes the users that replicas and CDC tools log in with."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kingbus verify``: checks a node's log for corruption."""
 
-from __future__ import annotations
-
 import click
 
 from kingbus_node.api import verification

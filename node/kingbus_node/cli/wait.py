@@ -1,7 +1,5 @@
 """``kingbus wait``: waits for one condition. Unlike ``status --check``, it ignores unrelated problems."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -1,7 +1,5 @@
 """Creates a cluster on this node: by a command, or at start-up if the node is standalone."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Sequence

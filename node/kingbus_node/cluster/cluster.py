@@ -5,8 +5,6 @@
 A single-node cluster runs the same code, and is its own quorum.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import secrets

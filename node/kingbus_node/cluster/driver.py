@@ -9,8 +9,6 @@ a small commit needs no second thread. The driver reads it only while everything
 during a commit waits in the socket and becomes the next entry, so batches grow with the load.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
@@ -166,7 +164,7 @@ class Driver:
     def _offer(self, entry: Entry) -> int | None:
         try:
             return self._feed_term.offer((self._draft(entry),), self.raft.now, from_source=True)
-        except (ConsensusError, InvalidEntryError):
+        except ConsensusError, InvalidEntryError:
             return None  # the feed's own thread proposes it again, and may wait or report the error
 
     def _send(self, now: float) -> None:

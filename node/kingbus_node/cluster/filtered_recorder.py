@@ -1,7 +1,5 @@
 """Gets the replicas to which this node sends filtered dumps into the cluster metadata: see `filtered_replicas`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -8,8 +8,6 @@ The same list holds the candidates that *may* lack rows for another reason, with
 comparison can clear those, too. Earlier releases take them for filtered replicas, and so do not promote them either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

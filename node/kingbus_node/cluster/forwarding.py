@@ -11,14 +11,12 @@ reported as successful.
 The leader writes an audit line for each forwarded command, in addition to the node that has received it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, ParamSpec, TypeVar, get_type_hints
+from typing import Final, get_type_hints
 
 from kingbus_node.api.problem_parts import decode_problem, encode_problem
 from kingbus_node.api.typed_messages import decode_messages, encode_messages
@@ -39,9 +37,6 @@ _RESPONSE_GRACE: Final = 2.0
 """How long to keep waiting for a response after the leader has changed, as it does in a leadership transfer."""
 _READABLE_TIMEOUT: Final = 5.0
 """How long to wait for a forwarded command's changes to become readable on this node."""
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class LeaderlessError(CommandRejected):
@@ -85,7 +80,7 @@ class LeaderForwarder:
         }
         rpc.register_with_sender(cluster, stream, self._handle)
 
-    def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+    def __call__[**P, T](self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run `command` on the leader, and return its result. Raises LeaderlessError or another CommandRejected."""
         name = self._names.get(command)
         if name is None:
@@ -196,7 +191,7 @@ def _forwarded_entry(name: str, arguments: Sequence[object], extras: Sequence[ob
     """Return the audit entry in the `extras` of a request. Earlier releases send none, so describe the RPC instead."""
     try:
         entry: AuditEntry = typed_json.decode(AuditEntry, extras[0])
-    except (IndexError, TypeError):
+    except IndexError, TypeError:
         entry = AuditEntry(name)
         entry.add_arguments({"values": arguments or None})
     entry.via = sender

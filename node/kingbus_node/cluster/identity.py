@@ -5,8 +5,6 @@ cluster id as length u16 and UTF-8 (not in version 1) | bootstrap ``Configuratio
 replaced atomically, and is durable before any peer learns of the change.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import struct

@@ -4,16 +4,11 @@ Only the Raft loop changes the core and the end of the log. Another thread hands
 the start of its next round. Once the loop has ended, callers run their own requests, one at a time.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Inbox:
@@ -29,7 +24,7 @@ class Inbox:
         self._requests: deque[Callable[[], object]] = deque()
         self._closed = False
 
-    def call(self, request: Callable[[], T]) -> T:
+    def call[T](self, request: Callable[[], T]) -> T:
         """Have the owner call `request`, and return its result or raise its error.
 
         The caller must hold no lock that a term or commit listener takes.

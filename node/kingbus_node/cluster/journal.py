@@ -14,8 +14,6 @@ which answers nearly every lookup.
 so a read can raise ``PurgedError``.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -7,15 +7,13 @@ creates a new one. Entries may have been lost in between, so a proposer that sim
 has no sockets, disk or thread of its own, so the simulator runs it unchanged (`tests/simulation/world.py`).
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.status import RaftStatus
@@ -43,13 +41,11 @@ QUORUM_RETRY_SECONDS: Final = 3.0
 """Seconds to retry a membership change that would lose the quorum: a new leader may not have heard from all voters."""
 _RETRY_SECONDS: Final = 0.2
 
-T = TypeVar("T")
-
 
 class Owner(Protocol):
     """The way to the owner of a Raft core: an `inbox.Inbox`, or a simulated node."""
 
-    def call(self, request: Callable[[], T], /) -> T:
+    def call[T](self, request: Callable[[], T], /) -> T:
         """Have the owner call `request`, and return its result or raise its error."""
 
     def fail(self, error: Exception, /) -> None:

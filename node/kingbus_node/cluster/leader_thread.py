@@ -1,7 +1,5 @@
 """Runs a task in the background while this node is the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm

@@ -17,8 +17,6 @@ The protocol is lines of JSON on a "segments" stream (``Cluster.open_stream``). 
 - ``{"op": "look", "entry": n}``: no response. It reports corrupt data, which only the receiver has noticed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

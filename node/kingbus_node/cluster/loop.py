@@ -8,8 +8,6 @@ syncs the term and vote, the end of a segment, and the catalogue of source files
 The durability mark, the check of free space and the metrics are not on a commit's path: they follow once for many.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import select
@@ -17,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.cluster import upkeep
 from kingbus_node.cluster.driver import Driver, Feed
@@ -49,8 +47,6 @@ _BOOKKEEPING_SECONDS: Final = 0.02
 """How long after a sync the mark, the free space, the quorum contact and the metrics are brought up to date."""
 _OVERDUE_SECONDS: Final = 2.0
 _KEEPALIVES: Final = (Ping, Pong)
-
-T = TypeVar("T")
 
 
 class Loop:
@@ -120,7 +116,7 @@ class Loop:
         self.copier.close()
         self._syncer.close()
 
-    def call(self, request: Callable[[Raft], T]) -> T:
+    def call[T](self, request: Callable[[Raft], T]) -> T:
         """Have the loop call `request` with the core, as `Inbox.call` does. The result must not refer to the core.
 
         On return, the status shows the request's changes.

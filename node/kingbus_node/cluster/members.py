@@ -1,7 +1,5 @@
 """This node's view of the cluster's members: their names, addresses and status."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass

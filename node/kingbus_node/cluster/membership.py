@@ -1,7 +1,5 @@
 """The commands that add and remove members, and transfer the leadership."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

@@ -8,8 +8,6 @@ To avoid losing a concurrent update, each update:
 3. is proposed in the leader term in which it read, or not at all, because another leader may have come in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm

@@ -1,7 +1,5 @@
 """A node's cluster options."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

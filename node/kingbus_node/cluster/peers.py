@@ -1,7 +1,5 @@
 """The Raft loop's links to its peers: their sockets, send queues and keepalives. Only the core's owner uses them."""
 
-from __future__ import annotations
-
 import logging
 import select
 import time

@@ -4,8 +4,6 @@ Readers, the scrub, and peers that received corrupt data report suspect segments
 and repairs it from another node, retrying with backoff until that succeeds.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

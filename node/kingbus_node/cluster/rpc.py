@@ -1,7 +1,5 @@
 """Occasional RPCs between nodes, which may get no response: one line of JSON each way, on a stream outside Raft."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -5,8 +5,6 @@ commit. But a disk can hang, and heartbeats must go on then. The standby thread 
 interval, which costs a commit nothing, and runs the loop's rounds until the sync returns.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

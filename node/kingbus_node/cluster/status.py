@@ -1,7 +1,5 @@
 """The copy of the Raft core's state that threads other than the Raft loop read."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Self
 

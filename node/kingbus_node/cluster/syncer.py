@@ -7,8 +7,6 @@ The thread waits on an eventfd. Writing to that releases the GIL, so the sync st
 lock or queue would have to wait for the GIL until the requester is idle.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -1,7 +1,5 @@
 """The Raft loop's periodic adjustments to the core: its election timeout, its suspension, and the members' names."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

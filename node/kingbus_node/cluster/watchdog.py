@@ -3,8 +3,6 @@
 The loop survives a sync of the log that hangs (see `standby`), but not its other writes, such as that of a new term.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

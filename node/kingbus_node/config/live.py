@@ -1,9 +1,7 @@
 """The configuration that is in effect in a running node, and which of its keys can change without a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from pydantic import BaseModel, ValidationError
 
@@ -21,8 +19,6 @@ LIVE_KEYS: Final = (
 )
 """The sections and keys that a running node takes from its changed file. The last two are ignored anyway."""
 
-_SectionT = TypeVar("_SectionT", bound=BaseModel)
-
 
 def needs_restart(key: str) -> bool:
     """Return whether a change of a key, such as ``archive.url``, takes effect only when the node restarts."""
@@ -39,7 +35,7 @@ def with_live_keys(running: Config, wanted: Config) -> Config:
         return running
 
 
-def _merged(running: _SectionT, wanted: _SectionT, prefix: str) -> _SectionT:
+def _merged[SectionT: BaseModel](running: SectionT, wanted: SectionT, prefix: str) -> SectionT:
     update = {}
     for name, value in running:
         if not needs_restart(prefix + name):

@@ -1,13 +1,11 @@
 """Reads the configuration from YAML and the environment, and turns validation errors into readable messages."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
@@ -66,7 +64,6 @@ class ConfigError(ProblemError):
 
 
 _MAY_BE_MISSING = (("node", "data_dir"), ("admin", "read_token_file"))
-_ConfigT = TypeVar("_ConfigT", Config, ArchiveReaderConfig)
 
 
 def load(
@@ -209,9 +206,9 @@ def parse(document: object, base: Path, environment: Mapping[str, str], *, where
     return _validate(Config, document, base, environment, where)
 
 
-def _validate(
-    model: type[_ConfigT], document: object, base: Path, environment: Mapping[str, str], where: str
-) -> _ConfigT:
+def _validate[ConfigT: (Config, ArchiveReaderConfig)](
+    model: type[ConfigT], document: object, base: Path, environment: Mapping[str, str], where: str
+) -> ConfigT:
     if document is None:
         document = {}
     if not isinstance(document, dict):

@@ -1,7 +1,5 @@
 """Finds the entries of ``source.failover.priorities`` and ``manual_only`` that have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kingbus_node.config.schema import SourceSettings

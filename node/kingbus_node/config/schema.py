@@ -1,7 +1,5 @@
 """The sections and keys of the configuration, and the checks between keys."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The types of settings, such as sizes, durations and addresses, and their parsers."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Annotated, Literal

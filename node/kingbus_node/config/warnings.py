@@ -1,7 +1,5 @@
 """Warnings about settings that are valid but probably mistakes."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final

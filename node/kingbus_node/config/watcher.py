@@ -6,8 +6,6 @@
    change it: a file that it names may arrive, or a promotion may end.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import threading

@@ -14,8 +14,6 @@ Those may not stop random updates of large tables. The last resort is LOCK TABLE
 transaction that reads the table before it writes. It extends along foreign keys and triggers, so such tables get none.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ moment, also MySQL's default four (seen on 8.0.33 and 8.4.2).
 Tables with foreign keys never leave the cache. So it is enough to open them once, before anything writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

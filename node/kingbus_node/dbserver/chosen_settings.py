@@ -5,8 +5,6 @@ changed it back, as a restore and `kingbus failover off` do. So Kingbus then set
 which a DBA has no reason to set to the value that it already has. A restart clears both.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """A table's column, as SHOW CREATE TABLE or information_schema describes it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Take the result of SHOW CREATE TABLE apart. Stored fingerprints have digests of these parts, so keep them stable."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

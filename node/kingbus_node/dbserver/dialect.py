@@ -3,8 +3,6 @@
 This module is pure. It is the only place that compares a server's version, so a new release is added here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

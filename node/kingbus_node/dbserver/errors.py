@@ -1,7 +1,5 @@
 """Errors in talking to a server, classified by whether a retry helps or an administrator must act."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

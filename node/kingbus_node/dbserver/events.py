@@ -1,7 +1,5 @@
 """Lists a server's scheduled events, and enables or disables them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

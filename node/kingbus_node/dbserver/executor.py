@@ -5,16 +5,12 @@ made, such as a wait or a check of the result, goes through `Executor.after_chan
 such as writing a file, goes through `Executor.perform`.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar, overload
+from typing import overload
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.queries import Answer, Queries, Row
-
-_T = TypeVar("_T")
 
 
 class Executor(Queries):
@@ -41,16 +37,16 @@ class Executor(Queries):
         """Return a password or its hash for use in a statement; in a dry run, a placeholder."""
 
     @abstractmethod
-    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:
+    def perform[T](self, action: Callable[[], T], preview: Callable[[], T]) -> T:
         """Make a change by other means than `run`. A dry run calls `preview` instead, which shows the change."""
 
     @overload
-    def after_changes(self, action: Callable[[], _T]) -> _T | None: ...
+    def after_changes[T](self, action: Callable[[], T]) -> T | None: ...
 
     @overload
-    def after_changes(self, action: Callable[[], _T], assumed: _T) -> _T: ...
+    def after_changes[T](self, action: Callable[[], T], assumed: T) -> T: ...
 
-    def after_changes(self, action: Callable[[], _T], assumed: _T | None = None) -> _T | None:
+    def after_changes[T](self, action: Callable[[], T], assumed: T | None = None) -> T | None:
         """Return the result of an action that needs the changes so far. A dry run skips it, and returns `assumed`."""
         return self.perform(action, lambda: assumed)
 
@@ -83,7 +79,7 @@ class RealExecutor(Executor):
     def secret(self, value: str, name: str = "password") -> str:  # noqa: ARG002
         return value
 
-    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:  # noqa: ARG002
+    def perform[T](self, action: Callable[[], T], preview: Callable[[], T]) -> T:  # noqa: ARG002
         return action()
 
 
@@ -101,5 +97,5 @@ class RecordingExecutor(Executor):
     def secret(self, value: str, name: str = "password") -> str:  # noqa: ARG002
         return f"<{name}>"
 
-    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:  # noqa: ARG002
+    def perform[T](self, action: Callable[[], T], preview: Callable[[], T]) -> T:  # noqa: ARG002
         return preview()

@@ -1,7 +1,5 @@
 """Reads the state of a standby's source, with an account that may only replicate. Functions raise ServerError."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 from typing import Final

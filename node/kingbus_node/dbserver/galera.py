@@ -3,8 +3,6 @@
 See "Using MariaDB GTIDs with MariaDB Galera Cluster" in MariaDB's documentation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kingbus_node.dbserver.facts.group import GaleraSettings, Group

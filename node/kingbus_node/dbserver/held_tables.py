@@ -1,7 +1,5 @@
 """Records the tables on which a snapshot's session has metadata locks. Most servers do not show them."""
 
-from __future__ import annotations
-
 import contextlib
 
 from kingbus_node.dbserver.errors import QueryError, Refused

@@ -4,8 +4,6 @@ The variable holds both, so the DBA's statements outlast any restart or change o
 Every release takes a value that begins with SIGNAL for a fence.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

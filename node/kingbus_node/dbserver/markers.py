@@ -5,8 +5,6 @@ The nodes' account may read no table, but it sees every database. So all that th
 information_schema.SCHEMATA.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

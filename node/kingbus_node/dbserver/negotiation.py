@@ -5,8 +5,6 @@ source or a proxy sees nothing unusual. That is why the server's identity is rea
 `read_identity`. They need only REPLICATION SLAVE, and a Kingbus node of any release answers them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tells the errors that concern only one object or row from those after which a dump or a load must not go on."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _OF_THE_SERVER: Final = frozenset(

@@ -5,8 +5,6 @@ until the statement has ended, even if the flush has timed out or was killed. No
 be sent while a long statement runs. One that begins in the last moment before the flush cannot be foreseen.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict
@@ -97,7 +95,7 @@ def _read_handles(server: Queries) -> dict[tuple[str, str], list[TableUse]]:
             "SELECT OBJECT_SCHEMA, OBJECT_NAME, PROCESSLIST_ID, OWNER_EVENT_ID FROM performance_schema.table_handles "
             "JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID"
         )
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return {}
     handles = defaultdict(list)
     for database, name, session, event in rows:

@@ -10,8 +10,6 @@ This module is pure. No setting here relaxes durability. `replica_pending_jobs_s
 applies a larger event as soon as the workers are idle, and `max_connections` too, because workers do not count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ recognized by `MARIADB_QUEUE`.
 Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -89,7 +87,7 @@ class ParallelChange:
         starts = [dialect.start_replica(name, "SQL_THREAD") for name in running]
         try:
             execute(*stops, *self.statements, *starts)
-        except (QueryError, Refused):
+        except QueryError, Refused:
             for start in starts:
                 with contextlib.suppress(QueryError, Refused):
                     execute(start)

@@ -20,8 +20,6 @@ MariaDB with worker threads
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Self

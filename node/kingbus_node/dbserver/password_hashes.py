@@ -1,7 +1,5 @@
 """The forms in which the servers' authentication plugins store a password. This module is pure but for random salts."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

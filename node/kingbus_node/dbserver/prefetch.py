@@ -6,8 +6,6 @@ caller then calls the readers as usual, on the server that `prefetch` returns. S
 errors in one place, and a query that is not prefetched only costs its own round trip.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Nothing but their names tells them from the server's own. The names are from the
 filters that the providers' own read replicas have.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The interface through which facts are read, so that one reader serves a node, a command and a dry run."""
 
-from __future__ import annotations
-
 import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
@@ -70,7 +68,7 @@ class Queries(ABC):
 
     def required_values(self, *queries: str) -> list[str]:
         """Return the `required_value` of each query, read as by `query_all`."""
-        return list(map(only_value, self.query_all(*queries), queries))
+        return list(map(only_value, self.query_all(*queries), queries, strict=True))
 
 
 def only_value(rows: Sequence[Row], question: str) -> str:

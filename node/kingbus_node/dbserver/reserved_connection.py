@@ -4,8 +4,6 @@ With failover on, both accounts of Kingbus may use it, but only the leader's pol
 limit. So the poller must get in first. It shows by a named lock that it has.
 """
 
-from __future__ import annotations
-
 import functools
 import secrets
 from typing import Final

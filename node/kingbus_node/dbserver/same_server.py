@@ -1,7 +1,5 @@
 """Checks that a new connection has reached the expected server: an address may lead to several."""
 
-from __future__ import annotations
-
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.identity import read_identity

@@ -6,8 +6,6 @@ no privilege and ends with the session. The dumps of earlier releases hold none:
 of the same account counts as another replica.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Compares the settings that sessions start with. No copy of the data brings them to a candidate."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,11 +4,9 @@ Stored fingerprints have digests of these words, so their rules stay as they are
 hint is code, and only Unicode's letters and digits make up a word.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from kingbus_node.util.sql_syntax import quoted_pattern, token_pattern
 
@@ -17,8 +15,6 @@ _NOT_TYPED: Final = rf"{_NOT_PRINTED} | /\*(?!\+).*?\*/ | (?u: --(?=\s|$) | \# )
 _UTF8: Final = re.compile(r"^utf8(?=_|$)")
 _INTEGERS: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "year"})
 _RENAMED: Final = {"geomcollection": "geometrycollection"}
-
-_W = TypeVar("_W", bound=str)
 
 
 class Word(str):
@@ -88,9 +84,9 @@ def group_end(words: Sequence[str], start: int) -> int:
     return len(words)
 
 
-def split_list(words: Iterable[_W]) -> list[list[_W]]:
+def split_list[W: str](words: Iterable[W]) -> list[list[W]]:
     """Split tokens at the commas that are outside parentheses."""
-    items: list[list[_W]] = [[]]
+    items: list[list[W]] = [[]]
     depth = 0
     for word in words:
         if word == "," and depth == 0:

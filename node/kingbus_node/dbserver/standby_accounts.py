@@ -4,8 +4,6 @@ That source may create, change or drop an account of the same name, and its binl
 servers. So the cluster's accounts have a host part that no source uses. They keep it after the takeover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

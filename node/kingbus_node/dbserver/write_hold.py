@@ -5,8 +5,6 @@ is prepared or awaits a semi-sync acknowledgement. Only one table is locked at a
 an application's transaction would roll that transaction back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """The life cycle that the demo's servers and nodes share, as child processes that write to a log file."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Runs commands as a DBA would: with a login, the archive's settings and the servers' client programs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -9,8 +9,6 @@
    replica. Its tables are compared with those of the new source.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

@@ -9,8 +9,6 @@
 All files are in a temporary directory. All processes are stopped, however the demo ends.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ long as none of them listens yet (socket(7)); a socket without it may not. Serve
 probe sets it only afterwards, so it admits the server but not another probe.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -7,8 +7,6 @@
    it back on an empty server, where it must be as it was before the DROP.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

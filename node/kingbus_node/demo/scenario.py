@@ -1,7 +1,5 @@
 """The frame of every demo: a temporary directory, clean-up however it ends, timed messages, and the exit code."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from abc import ABC, abstractmethod

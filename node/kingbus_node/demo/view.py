@@ -1,7 +1,5 @@
 """The demo's display: a live table on a terminal, or a line every few seconds when piped."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator, Sequence

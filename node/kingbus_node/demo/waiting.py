@@ -1,13 +1,8 @@
 """Polls a condition outside this process until it holds or a timeout expires."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
 
 from kingbus_node.util.waiting import polling
-
-T = TypeVar("T")
 
 _SHORTEST_PAUSE = 0.02
 _LONGEST_PAUSE = 0.2
@@ -17,7 +12,7 @@ class Timeout(Exception):
     """A wait timed out. The message says what was awaited, for how long, and what was found instead."""
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     timeout: float,
     what: str,

@@ -3,8 +3,6 @@
 Seconds_Behind_Source would not do: it is NULL for a stopped applier, and 0 for a replica that receives nothing.
 """
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections.abc import Callable

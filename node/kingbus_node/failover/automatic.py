@@ -1,7 +1,5 @@
 """Starts the automatic failovers that `failover.faults` decides on, and notices when one has helped."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

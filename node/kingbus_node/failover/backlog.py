@@ -4,8 +4,6 @@ A server that keeps pace applies only as fast as the source commits, which says 
 rate is measured only while the server is behind by a whole poll, because its applier has then had no idle moment.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What a promotion does about a client whose lock holds up the candidate's applier."""
 
-from __future__ import annotations
-
 import logging
 
 from kingbus_node.dbserver.managed.applier_blockers import ApplierWatch

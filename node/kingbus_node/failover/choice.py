@@ -10,8 +10,6 @@
 A server in ``source.failover.manual_only`` is never chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

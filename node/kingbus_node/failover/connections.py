@@ -1,7 +1,5 @@
 """Every connection that failover opens, to a server or to another node. The simulator supplies its own."""
 
-from __future__ import annotations
-
 from kingbus_node.cluster import rpc
 from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.managed.connect import connect_admin

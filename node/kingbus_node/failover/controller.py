@@ -19,8 +19,6 @@ The rules:
 9. A standby changes only its own servers, and promotes one only in a takeover that the user has requested (`standby`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -1,7 +1,5 @@
 """Pure functions that decide from one `Observation` what to do to the source, and which server replaces it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

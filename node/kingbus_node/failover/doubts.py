@@ -8,8 +8,6 @@ Whether a restart can have lost rows depends on the settings before it. So the l
 that runs with such settings, and any leader that finds another start time knows of the risk.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Sequence

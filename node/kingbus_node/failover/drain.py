@@ -5,8 +5,6 @@ while it has the mark. A source without a successor remains the source: a candid
 it, a failover does once it has stopped, and otherwise it takes writes again after its restart.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable
@@ -278,7 +276,7 @@ class Drainer:
             try:
                 with self._topology.connect_for_changes(endpoint) as server:
                     rejoin_server(self._topology, leader_term, endpoint, server)
-            except (Disconnected, DeadlineMissedError):
+            except Disconnected, DeadlineMissedError:
                 raise
             except (ServerError, CommandRejected) as error:
                 logger.warning("%s remains to be done: %s", suggest("source rejoin", endpoint), error)

@@ -1,7 +1,5 @@
 """Lists the steps and statements of a promotion without changing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The steps of a takeover that stand in for fencing the old source. `failover.standby` has the rules."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

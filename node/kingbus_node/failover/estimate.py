@@ -3,8 +3,6 @@
 The candidate works off its backlog while Kingbus waits for the source. The promotion can finish when both are over.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.failover.choice import catch_up_seconds, next_source, only_by_name

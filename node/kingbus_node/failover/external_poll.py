@@ -1,7 +1,5 @@
 """The last poll of a standby's source, as a part of the `Observation`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kingbus_node.dbserver.external_source import External

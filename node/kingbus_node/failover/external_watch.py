@@ -1,7 +1,5 @@
 """Polls the source of ``source.standby``: while the cluster is its standby, and for late commits after the takeover."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ transaction is the next one there. A skipped transaction is missing on MariaDB. 
 the replica's own server_id.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace

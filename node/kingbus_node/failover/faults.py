@@ -4,8 +4,6 @@ Replacing a protected source loses no commit, whatever state it is in. So the de
 avoid needless failovers.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -4,8 +4,6 @@ Semi-sync holds such commits on a former source, but is off after its restart or
 again only for repeated writes, so that a DBA's single statement does not hang.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

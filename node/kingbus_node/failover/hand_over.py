@@ -3,8 +3,6 @@
 `promotion` has the steps. `lost_region` has the rules for a successor that has already taken over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ A failover is announced before the switch, because only the leader that began it
 metadata names its target as the source, whichever leader finishes it. Nodes of earlier releases ignore these keys.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from textwrap import shorten
 from typing import Final
@@ -100,7 +98,7 @@ def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:
     if running is None and last is None:
         return {}
     source = str(first_endpoint(config, metadata))
-    changes = Changes()
+    changes: Changes = {}
     if running is not None and running.to != source:
         running = None
     if running is not None:  # it may fail before it is writable, which is when a source becomes known otherwise

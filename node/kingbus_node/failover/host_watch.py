@@ -4,8 +4,6 @@ Each voter measures that all the time (`failover.source_watch`), so the leader's
 leader has no timeout to wait for.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future

@@ -11,8 +11,6 @@ A container's name and a pod's name and IP address say nothing about the machine
 unless it shares one with a member whose host is known.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Transfers the leadership to the source's zone when `failover.leader_zone` says so, in every failover mode."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ other node has been fit to lead for a while. That wait grows with each attempt, 
 one. The attempts are counted in the cluster metadata, because the next one is often up to another leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

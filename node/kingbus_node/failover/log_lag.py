@@ -4,8 +4,6 @@ A replica's applied lag is measured against the log. That is its lag behind the 
 source's commits. But an administrator can turn semi-sync off, and does so when the nodes cannot reach the source.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.failover.applied_lag import AppliedLag

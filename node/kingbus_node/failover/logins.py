@@ -4,8 +4,6 @@ They do not protect the source, because the restart of one node would end their 
 whole log, so nothing here keeps them from being promoted.
 """
 
-from __future__ import annotations
-
 from kingbus_node.api.replicas import StaleLogin
 from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.managed.status import PolledServer

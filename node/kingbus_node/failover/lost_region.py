@@ -10,8 +10,6 @@ must not stay in the log, whose readers would miss the gap. So with the user's c
    takeover, or when a comparison finds it equal. Until then it takes no reads, and is not promoted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kingbus_node.binlog.executed import ExecutedSet

@@ -1,7 +1,5 @@
 """Makes room for the cluster on a server that has used up max_connections."""
 
-from __future__ import annotations
-
 import logging
 
 from kingbus_node.binlog.executed import ExecutedSet

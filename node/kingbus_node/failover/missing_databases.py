@@ -15,8 +15,6 @@ A database that only the source has may be a DBA's scratch area, or on MariaDB a
 cluster all of its candidates, so it counts only against a replica that has none of the source's databases.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Polls the source and the candidates. Each server has its own thread, so that one that hangs delays no other."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

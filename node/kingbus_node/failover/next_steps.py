@@ -1,7 +1,5 @@
 """Pure functions that say what the user has left to do after a takeover or a hand-over."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The addresses at which the nodes serve replicas. Each node tells its peers its own when it connects to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

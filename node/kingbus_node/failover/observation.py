@@ -5,8 +5,6 @@ A server is searched for errant transactions with a state of the log from after 
 lost ones with a state from before it (`LastPoll.log_gtids`). No delay between the reads can then accuse a server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 

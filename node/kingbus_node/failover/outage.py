@@ -3,8 +3,6 @@
 `failover.outage_watch` and `failover.host_watch` ask.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

@@ -5,8 +5,6 @@ is due. If only other nodes reach the source, one of them becomes the leader. If
 withdrawn before another server can answer there. The rest is left to `failover.faults`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

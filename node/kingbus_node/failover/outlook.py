@@ -1,7 +1,5 @@
 """Reports, from one observation, protection, each managed server, and the next step for a failed source."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The settings are the only evidence that a replica has applied with them. So they
 A setting of the DBA's stays in any case, and keeps the replica from being promoted.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kingbus_node.cluster.filtered_replicas import find_doubt, find_filtered

@@ -5,8 +5,6 @@ or only after a restart with other settings. So the log lists each replica from 
 shown it past the last one. If it has threads at any poll in between, it is in doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kingbus_node.binlog.mariadb import MariadbState

@@ -1,7 +1,5 @@
 """Builds the placement in the leader's status from one observation. `hosts` and `survival` make the decisions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Finds where a node or a managed server runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kingbus_node.api.placement import Place

@@ -1,7 +1,5 @@
 """The steps of a switchover (the source is up) or a failover (it is not). `failover.controller` has the rules."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
@@ -511,7 +509,7 @@ class PromotionRunner:
         try:
             with progress.step(Stage.SWITCH, target):
                 self._switcher.switch_to_promoted(leader_term, target, has_newest=seen.has_applied_newest(target))
-        except (CommandRejected, ServerError):
+        except CommandRejected, ServerError:
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())
             raise

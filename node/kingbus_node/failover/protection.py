@@ -4,8 +4,6 @@ There are two separate conditions. Every commit that a client saw succeed must b
 without a timeout, and no other replica that acknowledges. And some candidate must be ready for promotion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final

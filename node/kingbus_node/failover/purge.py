@@ -4,8 +4,6 @@ It has its own thread and connections, so a slow purge delays no poll and no pro
 file, because a server cannot begin a new file meanwhile, and the commit that fills the current one waits for that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ it is down or stuck. Replicas read from the cluster and its archive, and a rebui
 needs another server's files. To wait for one would only fill the source's disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 

@@ -5,8 +5,6 @@ would refuse every new reader. The route follows a poll by a second or two, so a
 full. Its last connections are used once no other replica has more room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import IntEnum
 from typing import Final

@@ -5,8 +5,6 @@ election, nor one failed poll, nor the loss of its node removes it, and a lag ne
 The exception is a source that stays silent, because nothing then bounds the lag: see `failover.log_lag`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.managed.status import PolledServer

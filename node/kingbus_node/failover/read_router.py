@@ -1,7 +1,5 @@
 """Keeps `Metadata.read_route` up to date. It has its own thread, because a promotion or a hung server delays rounds."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import Final

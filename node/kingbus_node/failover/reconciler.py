@@ -4,8 +4,6 @@ The routine polls only tell that a server needs attention. Before it is changed,
 made again from that observation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

@@ -1,7 +1,5 @@
 """Makes a server a replica of the cluster: the old source after a switchover, or any server by `source rejoin`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -8,8 +8,6 @@ A record is also closed when its server is removed from the list, and then opens
 Nobody has watched it in between, so it is rewound only if it has been fenced since it started.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final

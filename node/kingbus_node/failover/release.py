@@ -4,8 +4,6 @@ The log first records that no server is protected. A cluster that returns on the
 until it has read what the source committed alone. It then manages the source again, as when failover is turned on.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Pure functions that decide from one `Observation` whether a server other than the source is fenced or read-only."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

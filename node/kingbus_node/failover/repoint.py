@@ -6,8 +6,6 @@ the replica only reconnects there, and moves to a node only if that fails while 
 leads to a host without power for most of a minute, so a needed candidate that may be waiting there moves at once.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping

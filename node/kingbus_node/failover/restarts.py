@@ -5,8 +5,6 @@ that start. It does so twice, because leaders of earlier releases maintain only 
 late by the duration of a poll, so they also mark a server that merely stalled.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.facts.access import AccessMode

@@ -1,7 +1,5 @@
 """Repeats a task beside the controller, whose own rounds a promotion or a hung server can delay."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator

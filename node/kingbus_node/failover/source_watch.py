@@ -5,8 +5,6 @@ time, so only a source that is known to have crashed (``crashed_after``) or to h
 (``host_down_after``) is replaced sooner. Every voter watches, because the leader may be lost together with the source.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import Final

@@ -11,8 +11,6 @@ Two clusters that take over from each other at the same time both refuse: each r
 asks the other, which counts as taking writes from that moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

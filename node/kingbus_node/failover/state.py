@@ -1,7 +1,5 @@
 """The cluster metadata that routes applications to the servers, and that records the source's events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The steps of a promotion, in order. A real run and a dry run both take their names from here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 from typing import Final

@@ -7,8 +7,6 @@ There are two judgements. `Placement.survives` is about this moment, so a member
 already. `Placement.is_at_risk` is about the layout, in which every member counts, so that a restart does not change it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

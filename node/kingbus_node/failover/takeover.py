@@ -3,8 +3,6 @@
 `standby` has the rules, and `promotion` the steps.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

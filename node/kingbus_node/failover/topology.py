@@ -1,7 +1,5 @@
 """Access to the managed servers: observing them, connecting to them, and recording what is known about them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping

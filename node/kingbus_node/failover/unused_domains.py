@@ -4,8 +4,6 @@ A server lacks a domain after its deletion (DELETE_DOMAIN_ID), but also until it
 transaction. Its GTIDs look the same in both cases. The source's current binlog file, which the log has, tells which.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kingbus_node.binlog.mariadb import MariadbState

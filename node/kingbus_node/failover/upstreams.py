@@ -1,7 +1,5 @@
 """Remembers how each server replicated from the cluster, because a promotion deletes its replication settings."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final

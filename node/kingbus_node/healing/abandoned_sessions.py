@@ -5,8 +5,6 @@ cluster's UUID, which no command sets, even if it uses the same account. Only th
 for its end. So any session with that tag that the healer finds is abandoned.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The calls between the leader's core process and the process of a rewind (`util.control`), and their arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

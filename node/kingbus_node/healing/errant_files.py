@@ -5,8 +5,6 @@ their contents never enter the log. Between nodes, a request is a line with ``st
 is answered by a line with the error or ``ok``; or a line with ``fetch ID``, which is answered by the file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

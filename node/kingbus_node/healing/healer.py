@@ -4,8 +4,6 @@ It is not the failover thread, and it takes no lock that a promotion of another 
 state is in `Metadata.rejoins` and on the servers, so the next leader continues.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

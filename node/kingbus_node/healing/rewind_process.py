@@ -1,7 +1,5 @@
 """The core process's side of an automatic rewind: it runs the child process, and answers its requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final

@@ -12,8 +12,6 @@ balance over several servers, and then any connection can reach another one. The
    transactions. The reverse would take a replica's errant transactions into the log.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Tracks whether all of this cluster's dumps on the source are marked as such: see `source.other_replicas`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

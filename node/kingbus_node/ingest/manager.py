@@ -18,8 +18,6 @@ The rules:
 7. A reader that directly follows another, in a new term or with new settings, starts on this node's standby session.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """Preflight checks of a server before a source switch. Nothing is written to the log."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Collection

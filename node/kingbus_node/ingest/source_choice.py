@@ -1,7 +1,5 @@
 """The advice for a new cluster that has found another cluster's archive, and waits for an administrator's decision."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

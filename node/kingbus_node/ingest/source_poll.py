@@ -4,8 +4,6 @@ That is whatever a new dump would check, an address that has moved (`address_wat
 (`source.other_replicas`), changed variables, imports, a binlog reset, and how long it keeps its binlogs.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
@@ -353,7 +351,7 @@ def _sighting(connection: ServerConnection, info: SourceInfo, current: SourceSta
 def _binlog_status(connection: ServerConnection) -> BinlogStatus | None:
     try:
         return read_binlog_status(connection)
-    except (QueryError, Refused):  # the account may lack REPLICATION CLIENT
+    except QueryError, Refused:  # the account may lack REPLICATION CLIENT
         return None
 
 

@@ -12,8 +12,6 @@ It connects on first use (a replica starts a dump, a poll suspects an import, or
 stays connected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math
@@ -21,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.mariadb import MariadbState
@@ -45,8 +43,6 @@ from kingbus_node.store.metadata import ForgottenDomain
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -152,7 +148,7 @@ class SourceProbe:
             return None  # some of them may still arrive
         return str(purged.beyond(self._log.state.executed))
 
-    def _query(self, status: SourceStatus, query: Callable[[ServerConnection], T], seconds: float) -> T | None:
+    def _query[T](self, status: SourceStatus, query: Callable[[ServerConnection], T], seconds: float) -> T | None:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None

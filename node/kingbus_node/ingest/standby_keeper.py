@@ -4,8 +4,6 @@ No timeout ends the session while it waits, so it survives a partition and a sou
 login, which repeats the checks, and is closed only once its replacement is ready.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

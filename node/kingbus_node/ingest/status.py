@@ -1,7 +1,5 @@
 """The status and settings of the source, as the admin API reports them. `admin.descriptions` describes each field."""
 
-from __future__ import annotations
-
 import time
 
 from kingbus_node.api.problem_parts import ProblemParts

@@ -1,7 +1,5 @@
 """Source switches: pause the reader, check the new server, and commit the switch together with its first data."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -367,7 +365,7 @@ def as_rejection() -> Iterator[None]:
     """
     try:
         yield
-    except (NotLeaderError, DeadlineMissedError):
+    except NotLeaderError, DeadlineMissedError:
         raise
     except ConfigError as error:
         raise CommandRejected(Message.join("; ", error.problems), Rejection.INVALID) from error

@@ -1,7 +1,5 @@
 """Records the source's GTID changes that are in no binlog: at each poll, and whenever a replica starts a dump."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The context that every job gets besides its request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

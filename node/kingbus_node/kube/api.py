@@ -2,8 +2,6 @@
 "Accessing the Kubernetes API from a Pod", and reads the token for each call, because the kubelet rotates it.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -142,5 +140,5 @@ def expected_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
 def _message(text: str) -> str:
     try:
         return str(json.loads(text)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return text[:200]

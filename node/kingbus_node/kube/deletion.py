@@ -5,8 +5,6 @@ Losing them is no proof either: a force-deleted pod's token is refused too. So t
 left DNS. A namespace is emptied in the other order, pods first, and there the pod can still ask.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Looks up the names of pods and Services, and tells a missing name from a DNS outage."""
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

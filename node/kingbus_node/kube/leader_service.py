@@ -12,8 +12,6 @@ This relies only on Raft's election safety: a term has at most one leader (Ongar
 put leaders in a total order.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

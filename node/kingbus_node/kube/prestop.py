@@ -7,8 +7,6 @@ the transfer fails, and the others then elect a leader.
 ``KINGBUS_ADMIN``, ``KINGBUS_ADMIN_CA_FILE`` and ``KINGBUS_ADMIN_TOKEN_FILE`` locate the node's admin API.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 The log has the IP address at which each replica was identified, so DNS plays no part, and an election changes nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import statistics
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ The operator cannot name the file itself. Images of earlier releases read the sa
 key, and a new variable or volume would restart the pods.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -10,8 +10,6 @@ The address of a crashed source therefore stays for a moment if its successor is
 connections, and so leads to no server.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -179,7 +177,7 @@ def _endpoint(ip: str, annotations: Mapping[str, str]) -> Json:
     try:
         pod = json.loads(annotations.get(PODS_ANNOTATION, "{}"))[ip]
         return endpoint | {"nodeName": pod["nodeName"], "targetRef": pod["targetRef"]}
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return endpoint
 
 

@@ -9,8 +9,6 @@ member's *incarnation* identifies the data directory at that address: see ``inca
 its vote is *retired*: the log records it, and it never votes again.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Sequence

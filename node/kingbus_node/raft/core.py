@@ -36,8 +36,6 @@ The driver must guarantee that:
 then fails. ``docs/decisions/0010-own-raft-core.md`` lists them all, and explains why no library is used.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 import random

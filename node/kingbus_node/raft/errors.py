@@ -1,7 +1,5 @@
 """The errors of the `raft` and `cluster` packages."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.util.problems import ProblemError

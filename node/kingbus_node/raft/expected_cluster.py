@@ -8,8 +8,6 @@ while the operator is down.
 ``ClusterOptions.own_cluster`` is the assigned id: empty until there is one, and None without an operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kingbus_node.raft.errors import ChangeRefusedError

@@ -26,8 +26,6 @@ configuration proves nothing: a node believes only a log that lists its incarnat
 cannot, because it never knew the others.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import uuid

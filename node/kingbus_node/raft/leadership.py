@@ -4,8 +4,6 @@ A ``Leadership`` lasts from an election until the leader steps down. Its state i
 and matchIndex are reinitialized after each election (3.3). It acts only when ``core.Raft`` calls it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Sequence
 from operator import attrgetter

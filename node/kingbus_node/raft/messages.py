@@ -12,20 +12,18 @@ which are sent without copying. Indexes follow from `prev_index`. ``cluster.tran
 `Append` and `AppendReply` are named tuples, which are faster to create: every entry needs several of them.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.store.durable import FileSlice
 
-Buffer: TypeAlias = "bytes | bytearray | memoryview"
-Part: TypeAlias = "Buffer | FileSlice"
+type Buffer = bytes | bytearray | memoryview
+type Part = Buffer | FileSlice
 
 MAX_ENTRIES = 65536
 """The maximum number of entries in one Append."""
@@ -162,7 +160,7 @@ class TimeoutNow:
     term: int
 
 
-Message: TypeAlias = PreVote | PreVoteReply | Vote | VoteReply | Append | AppendReply | Install | TimeoutNow
+type Message = PreVote | PreVoteReply | Vote | VoteReply | Append | AppendReply | Install | TimeoutNow
 FROM_LEADER = (Append, Install)
 
 

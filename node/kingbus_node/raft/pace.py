@@ -7,8 +7,6 @@ A needless leader change is worse than a late one. So a node's *best* second is 
 one, and a node under high load is never slow: its successor would have the same load.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque

@@ -5,8 +5,6 @@ logs match. In *replicate* mode it pipelines entries up to the window. In *insta
 take a snapshot, because the entries it needs are purged. A disconnect loses what was in flight, and returns to *probe*.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Raft's timeouts and size limits."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -8,8 +8,6 @@ next message depends on them. ``append`` need not be: the driver syncs in the ba
 (``Raft.sync_started``, ``Raft.sync_finished``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol

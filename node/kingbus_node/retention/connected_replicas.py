@@ -2,8 +2,6 @@
 is assumed to need everything. A disconnected member has lost quorum contact, and closes its binlog dumps itself.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from typing import Final

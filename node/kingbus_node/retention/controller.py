@@ -12,8 +12,6 @@ Expired binlogs are kept until they are archived or, without an archive, for dis
 cluster: before the disks fill up, as many expired binlogs are purged as necessary.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

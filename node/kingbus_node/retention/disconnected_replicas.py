@@ -2,8 +2,6 @@
 keeps its id. Most CDC tools do not, and use a new id each time, so only each user's latest connection counts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

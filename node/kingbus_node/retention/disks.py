@@ -1,7 +1,5 @@
 """Asks the other nodes about their disks: how much log fits on them, and what the leader has deleted."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """The replicas of all nodes. Nodes share the disconnected ones, so that any leader can keep their binlogs."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Inspects the log for the retention policy, and builds the entries that purge it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

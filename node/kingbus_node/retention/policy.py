@@ -13,8 +13,6 @@
 5. Low disk space never purges a segment that has not expired by age or size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

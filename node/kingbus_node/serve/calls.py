@@ -1,7 +1,5 @@
 """The calls between the core and a serve process (`util.control`). A worker also calls the `ConnectionTable`."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING, Literal, Protocol
 

@@ -4,8 +4,6 @@ One thread at a time uses a channel. Any thread may call `abort` to make the cur
 takes more bytes than the next packet needs, because the bytes after an SSLRequest belong to TLS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import select
@@ -14,7 +12,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.serve.nowait_send import send_holding_gil
 from kingbus_node.util.tls_errors import clear_tls_errors
@@ -30,8 +28,6 @@ _KEEPALIVE_INTERVAL: Final = 10
 _KEEPALIVE_PROBES: Final = 6
 _LINGER_SECONDS: Final = 1.0
 _LINGER_BYTES: Final = 1 << 20
-
-_Data = TypeVar("_Data")
 
 
 class DisconnectedError(Exception):
@@ -189,7 +185,7 @@ class ClientChannel:
         try:
             while sent < len(data):  # one record at a time
                 sent += self._socket.send(data[sent : sent + _TLS_RECORD])
-        except (OSError, ValueError):
+        except OSError, ValueError:
             clear_tls_errors()  # this thread writes to other connections too
         return sent
 
@@ -198,7 +194,7 @@ class ClientChannel:
         if self._unsent:
             self.send(())
 
-    def _retry_send(self, send: Callable[[_Data], int], data: _Data) -> int:
+    def _retry_send[Data](self, send: Callable[[Data], int], data: Data) -> int:
         attempts = self._send_attempts
         while True:
             try:
@@ -354,7 +350,7 @@ class ClientChannel:
                 while chunk:
                     yield chunk
                     chunk = self.compression.inflate_during_dump()
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return
         except (OSError, ValueError) as exc:
             raise DisconnectedError(str(exc)) from exc
@@ -406,7 +402,7 @@ class ClientChannel:
             try:
                 self._tls.settimeout(0)
                 self._tls.unwrap()  # sends close_notify without waiting for the reply
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # the peer is gone or has not replied; close anyway
         self._socket.close()
 
@@ -422,6 +418,6 @@ class ClientChannel:
                 if not data:
                     break
                 drained += len(data)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # any error here means that the peer has left
         self._socket.close()

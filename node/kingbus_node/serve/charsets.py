@@ -1,7 +1,5 @@
 """Collation ids, and the names in a login, which are in the client's character set."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The attributes of a client connection, written by the session and read by the dump."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from decimal import Decimal

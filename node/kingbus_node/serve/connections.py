@@ -3,8 +3,6 @@
 It does no I/O. The workers update it through `util.control`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ They make SOURCE_SSL=1, and caching_sha2_password without TLS, work without setu
 copy of ca.pem. Only the owner can read private keys. A configured certificate replaces the generated one.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A latency histogram that is cheap to fill, and that a serve process can send to the core process."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@ Each serve process counts failures by client address. The first few are not dela
 an outdated password retries only about once a minute.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

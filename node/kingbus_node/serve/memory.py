@@ -6,8 +6,6 @@ At the limit, only the connection that asks for more is closed. This is like MyS
 the error is "Too many connections", after which replicas retry.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from contextlib import AbstractContextManager, nullcontext

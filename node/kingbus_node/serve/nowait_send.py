@@ -4,8 +4,6 @@
 have to wait for it again after every socket, so its delay would be multiplied by the number of replicas.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 from typing import Final

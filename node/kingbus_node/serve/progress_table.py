@@ -4,8 +4,6 @@ Progress messages are up to a second old. Compared with the current end of the l
 busy source look behind. A shared word is always current and costs one store for each block.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections import deque

@@ -14,8 +14,6 @@ serve processes check by themselves (`serve.worker`). It also decides whether th
 Simulation: ``serve-while-behind``, seed 6; ``count-from-now``, seed 14.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

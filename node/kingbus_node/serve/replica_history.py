@@ -4,8 +4,6 @@ Each node saves the list in a file and periodically merges the other nodes' list
 disk or a node. This is best effort: nothing waits for it, and a missing, corrupt or unwritable file loses only history.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterable

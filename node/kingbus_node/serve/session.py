@@ -5,8 +5,6 @@ Each runs in its own thread on a blocking socket. This module moves packets betw
 takes over the connection until it ends.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket
@@ -229,7 +227,7 @@ class ClientSession:
         self._channel.set_deadline(self._server.timeouts.connect)
         try:
             self._channel.send_packet(err_packet(exc, sqlstate=self._handshake_done))
-        except (DisconnectedError, PeerTimeoutError):
+        except DisconnectedError, PeerTimeoutError:
             return False
         return True
 
@@ -376,7 +374,7 @@ class ClientSession:
                 if step.outcome is not Outcome.CONTINUE:
                     break
                 step = login.proceed(self._channel.recv_packet(limits.LOGIN_PACKET))
-        except (DisconnectedError, PeerTimeoutError, MalformedError):
+        except DisconnectedError, PeerTimeoutError, MalformedError:
             # The client can already tell that the password was wrong, so count the failure.
             if login.full_auth_requested:
                 reason = "; ".join(filter(None, ("the client did not finish the login", hint)))

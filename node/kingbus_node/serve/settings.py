@@ -1,7 +1,5 @@
 """Settings that the node passes to the supervisor, and the supervisor to its workers."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from pathlib import Path

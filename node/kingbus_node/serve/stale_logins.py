@@ -4,8 +4,6 @@ A session outlives the password with which it logged in. Only the node that serv
 send nothing while all logins are valid, and neither do those of earlier releases.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping

@@ -7,8 +7,6 @@ One thread accepts, and each worker has a thread that watches it (`util.children
 commit: it writes to one eventfd per worker and never blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

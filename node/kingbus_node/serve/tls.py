@@ -1,7 +1,5 @@
 """The TLS context for replica connections. It is reloaded when its files change, so renewal needs no restart."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import logging

@@ -30,8 +30,6 @@ Except for `query_as`, only password hashes are kept in memory. The files are re
 invalid, the error is logged and the previous users stay in effect.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import hmac
@@ -41,7 +39,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.api.replicas import StaleLogin
 from kingbus_node.binlog.filtering.tables import TableFilter
@@ -68,8 +66,6 @@ _MISNAMED_LISTS: Final = frozenset(("users.yaml", "users.yml", "user.yaml", "use
 _SIMILAR: Final = 0.75  # the ratio of `difflib` from which one name may be a misspelling of another
 _CREDENTIAL_KEYS: Final = ("password", "password_file", "auth_string")
 _ALL_PLUGINS: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
-
-_Content = TypeVar("_Content", str, bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +126,7 @@ class _NoPasswordError(UsersError):
         self.user = user
 
 
-def _read(path: Path, decode: Callable[[bytes], _Content]) -> _Content:
+def _read[Content: (str, bytes)](path: Path, decode: Callable[[bytes], Content]) -> Content:
     try:
         with path.open("rb") as file:
             data = file.read(_MAX_FILE + 1)
@@ -208,7 +204,7 @@ def plaintext_password(path: Path, user: str) -> str | None:
                     return str(item["password"])
                 return _read_password(file.parent / item["password_file"], user).decode()
         return _read_password(path / user, user).decode() if path.is_dir() and user != _LIST else None
-    except (UsersError, OSError, ValueError, TypeError, KeyError):
+    except UsersError, OSError, ValueError, TypeError, KeyError:
         return None
 
 

@@ -9,8 +9,6 @@ ER_SERVER_SHUTDOWN, which makes replicas reconnect, possibly to another node. Ex
 when the core hangs or is stopped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

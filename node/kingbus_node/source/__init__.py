@@ -26,5 +26,3 @@ Tests: ``tests/unit/source/``, ``tests/integration/source/``.
 - The progress of commits: ``tests/unit/source/test_commit_progress.py``
 - File names and positions: ``tests/unit/source/test_names.py``, ``tests/integration/serve/test_snapshot_positions.py``
 """
-
-from __future__ import annotations

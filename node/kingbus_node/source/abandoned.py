@@ -4,8 +4,6 @@ A copy of that source lacks them too. It must count them as executed, or a repla
 on top of newer rows. MariaDB needs none of this, because a position stands for all that the log has before it.
 """
 
-from __future__ import annotations
-
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.state import LogState

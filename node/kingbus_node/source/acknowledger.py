@@ -1,7 +1,5 @@
 """Semi-sync acknowledgements: a position is acknowledged only after the entry that holds it is committed."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Transactions without a GTID: records where the log has them, and finds them on a source."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 

@@ -13,8 +13,6 @@ index or term yet.
   change the state (the start or end of a file, a skip) are handled individually.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Checks a source before a dump. Queries between those of `dbserver.negotiation` let a refusal say what is wrong."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The binlog stream cannot tell a source whose commits hang from an idle one. So the monitor has a connection of its own.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
@@ -191,7 +189,7 @@ class CommitMonitor:
         server.set_timeout(_BINLOG_TIMEOUT)
         try:
             read_binlog_status(server)
-        except (QueryError, Refused):
+        except QueryError, Refused:
             self._sees_binlog = False
         finally:
             self._result = result

@@ -11,8 +11,6 @@
    would need. Where its writing does not show either, it gets as long as its transaction took to produce the events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Opens a dump: logs in to one endpoint, checks the source, and requests the events that continue the log."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Callable, Iterator, Mapping

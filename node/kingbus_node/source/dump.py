@@ -5,8 +5,6 @@ that arrive while the log is busy form the next batch. Once the dump has caught 
 of the reader's thread: see `live`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Container

@@ -1,7 +1,5 @@
 """Pending entries: ranges of packets that will become log entries. `batch` decides how they are grouped."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, field

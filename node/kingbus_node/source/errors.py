@@ -1,7 +1,5 @@
 """The errors that only the reader of the source raises. The others are in `dbserver.errors`."""
 
-from __future__ import annotations
-
 from kingbus_node.dbserver.errors import Refused, ServerError
 
 

@@ -1,7 +1,5 @@
 """Opens short dumps of the source beside the one that feeds the log, and finds out what MariaDB has purged."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from contextlib import AbstractContextManager
@@ -67,7 +65,7 @@ def _query_oldest_file(connection: ServerConnection) -> tuple[str, MariadbGtid |
     oldest = files[0].file
     try:
         events = read_listed_events(connection, oldest, HEAD_EVENTS)
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return oldest, None  # the first GTID is optional
     found = next((match for event in events if (match := _FIRST_GTID.match(event.info))), None)
     return oldest, None if found is None else MariadbGtid.parse(found[1])

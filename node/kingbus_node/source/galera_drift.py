@@ -11,8 +11,6 @@ drifted would skip transactions or repeat them. The log's newest transaction is 
 Only a member that no longer has the transaction in its binlog, as after a state transfer, is taken at its word.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Iterator

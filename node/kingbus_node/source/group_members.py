@@ -1,7 +1,5 @@
 """Decides whether a dump may start from a member of a group, whose failover leads the reader to other members."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

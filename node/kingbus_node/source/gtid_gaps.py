@@ -1,7 +1,5 @@
 """Positions a dump among the gaps that `dbserver.comparison` finds between the log and a source, or refuses it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType

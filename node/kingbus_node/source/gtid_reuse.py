@@ -13,8 +13,6 @@ A transaction that the source has purged, never logged, or does not send in time
 predicts reuse that has not happened yet, from the GTID sets alone.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import time

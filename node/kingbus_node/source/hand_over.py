@@ -6,8 +6,6 @@ old reader keeps waking the thread, with a packet that acknowledges nothing. The
 one starts, because both have the cluster's UUID.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from typing import Final

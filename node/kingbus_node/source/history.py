@@ -4,8 +4,6 @@ A reset or a restore gives a server a new history under the old identity, file n
 not notice that while the server is idle, and there is no dump while replication is stopped.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

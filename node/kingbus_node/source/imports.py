@@ -4,8 +4,6 @@ A change is noticed only by a poll, so it happened between the last poll that sa
 Nodes need only the current set (`Metadata.unlogged`), which is all that earlier releases read and write.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.gtid import GtidSet

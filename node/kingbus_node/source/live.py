@@ -7,12 +7,10 @@ Nothing here may block. Whatever could (a big batch, a refused proposal, a full 
 new file, an error) hands the connection back to the reader's thread, with every received byte still at hand.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.source.acknowledger import Acknowledger
@@ -26,7 +24,7 @@ LIVE_BYTES: Final = 512 << 10
 They are counted across reads, because the socket's buffer may be smaller.
 """
 
-Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
+type Lender = Callable[[LiveIngest], AbstractContextManager[None]]
 """A function that lends a dump to the Raft loop for a `with` block: `cluster.cluster.Cluster.attach_feed`."""
 
 

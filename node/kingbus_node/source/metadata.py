@@ -1,7 +1,5 @@
 """The cluster metadata about the source: its identity, and the GTIDs that it has inherited."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.source.checks import SourceInfo

@@ -1,7 +1,5 @@
 """The changes to the cluster metadata that a dump proposes together with its first events."""
 
-from __future__ import annotations
-
 import logging
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_set

@@ -4,8 +4,6 @@ Another system's failover can promote a replica that had received less than King
 whether the new primary gets those transactions, or goes without them.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from dataclasses import dataclass

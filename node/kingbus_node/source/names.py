@@ -1,7 +1,5 @@
 """Names of binlog files: a base name and a number."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

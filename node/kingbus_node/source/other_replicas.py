@@ -6,8 +6,6 @@ the other replicas alone satisfy the source. The log remembers that (`Metadata.o
 replicas are away just when it matters: while the other system fences or replaces the source.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from typing import Final

@@ -7,8 +7,6 @@ proposes small batches itself, and another thread proposes each large one, alway
 The queue holds one batch, in addition to what Raft accepts before it blocks.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ Each round waits until all proposed entries are committed, so that the end of th
 never end the thread; `stop`, lost leadership and a failed log do.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

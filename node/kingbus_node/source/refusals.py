@@ -4,8 +4,6 @@ Nearly every such error has the number 1236 (ER_MASTER_FATAL_ERROR_READING_BINLO
 come from MySQL 5.6 to 9.7 and MariaDB 10.11 (captures or errmsg files), with "master" as well as "source".
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -22,8 +22,6 @@ A partly received transaction is fetched again. The reader cancels it before pla
 transaction boundary.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

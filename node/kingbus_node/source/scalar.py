@@ -8,8 +8,6 @@ It accepts only whole, ordinary transactions, all with a GTID or all without. It
 corruption included, is left in the buffer for the vectorised parser, which handles it or reports the error.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Any, Final, NamedTuple
 

@@ -14,8 +14,6 @@
 The functions are pure: a change returns the new value, which the caller proposes as a STATE entry.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping

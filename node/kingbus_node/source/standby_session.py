@@ -8,8 +8,6 @@ minutes. There the session reserves a thread, which lasts for one command. So it
 check of the source's history, and one for the dump.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ The record goes into the log ahead of the first such change, so no replica and n
 without it. Further statements cost nothing: the record says that they keep coming, until there has been a pause.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tracks a source reader's status: the state of its connection, its lag, and whether the source waits for it."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Reads a source's system variables, without secrets and paths, and checks how the source logs changes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -116,7 +114,7 @@ def _select(connection: ServerConnection, scope: str, names: Sequence[str]) -> M
         return {}
     try:
         rows = connection.query("SELECT " + ", ".join(f"@@{scope}.{name}" for name in names))
-    except (QueryError, Refused):
+    except QueryError, Refused:
         if len(names) == 1:
             return {}
         half = len(names) // 2

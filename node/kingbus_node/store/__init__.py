@@ -21,5 +21,3 @@ Tests: ``tests/unit/store/``, and for the logs of earlier releases ``tests/compa
 - Recovery and repair: ``tests/unit/store/test_recovery.py``, ``tests/unit/store/test_repair.py``,
   ``tests/integration/cluster/test_corruption_repair.py``
 """
-
-from __future__ import annotations

@@ -7,8 +7,6 @@ The kernel reports a writeback error once per open file (errseq_t): of two concu
 succeeds without the data. Fsyncs are therefore serialized, and each checks the outcome of the previous one.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Sequence

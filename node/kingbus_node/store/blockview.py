@@ -4,8 +4,6 @@ Unlike `binlog.scan.Events`, which validates data from a source, it reads bytes 
 stored. It also handles parts of events that are larger than a block.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

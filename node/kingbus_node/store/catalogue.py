@@ -10,8 +10,6 @@ last record is the current file's: its end position is in the log state, and is 
                         | name length u16 | source name length u16 | names, UTF-8 | zero bytes | skipped u64
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from bisect import bisect_left

@@ -3,8 +3,6 @@
 The value is JSON, and is read by other releases: add fields, and change none.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -47,7 +45,7 @@ class ClusterRole:
         """A cluster that does not state a known role counts as one that takes writes."""
         try:
             parsed: ClusterRole = decode(cls, json.loads(text or "null"))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return cls(Role.PRIMARY)
         return parsed
 

@@ -5,8 +5,6 @@ All of this is derived from the entries and is redone after a crash, but only fo
 the disk is full stays pending, and the commit is not published until that write succeeds.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Sequence

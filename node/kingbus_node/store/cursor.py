@@ -8,15 +8,13 @@ Every block is verified when it is read from the log, against the checksums that
 Cursors that are close to each other can share the result (`shared_runs`).
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import numpy as np
@@ -35,7 +33,7 @@ from kingbus_node.store.shared_runs import SharedRuns, VerifiedRun
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
 
-Offsets: TypeAlias = npt.NDArray[np.int64]
+type Offsets = npt.NDArray[np.int64]
 
 _MIN_RECORDS = 256  # to prefetch at once
 _MAX_RECORDS = 4096
@@ -46,10 +44,10 @@ _MAX_RECYCLED_BUFFER = 2 << 20  # a larger one would waste memory in a cursor th
 _FAR_BEHIND = 1024  # entries
 _SMALL = 4096  # average entry size below which copying is cheaper than a scattered read
 _CHUNK = 1 << 20  # bytes; the most that stays in a core's L2 cache
-_Read: TypeAlias = tuple[memoryview, npt.NDArray[np.uint32]]  # payloads, and packet tables
+type _Read = tuple[memoryview, npt.NDArray[np.uint32]]  # payloads, and packet tables
 _HEADER_START = np.dtype([("magic", "<u4"), ("crc", "<u4"), ("body_crc", "<u4"), ("kind", "V4"), ("index", "<u8")])
 _BRIDGE = np.frombuffer(bytes(4) + bridge(HEADER_SIZE - 4), f"V{HEADER_SIZE}")  # see `_ChunkVerifier`
-_Buffer: TypeAlias = npt.NDArray[np.uint8]
+type _Buffer = npt.NDArray[np.uint8]
 
 
 class _BufferPool:
@@ -423,8 +421,8 @@ class Cursor:
         self._reserve(ends[-1], side_ends[-1])
         data = self._buffer.data
         side = self._side.data
-        sides = list(map(side.__getitem__, map(slice, side_ends, side_ends[1:])))
-        payloads = list(map(data.__getitem__, map(slice, ends, ends[1:])))
+        sides = list(map(side.__getitem__, map(slice, side_ends, side_ends[1:], strict=False)))
+        payloads = list(map(data.__getitem__, map(slice, ends, ends[1:], strict=False)))
         vectors = [part for pair in zip(sides, payloads, strict=True) for part in pair]
         _read_into(segment, vectors, int(run[0]["offset"]), int(layout.stored[-1]))
         headers = _rows(side, _HEADER_START.itemsize)[side_bounds[:-1]].view(_HEADER_START)

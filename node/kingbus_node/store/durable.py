@@ -4,8 +4,6 @@ Three POSIX rules apply. A new, renamed or removed name is durable only after an
 short. A failed fsync leaves the disk's contents unknown, and must not be retried.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -14,14 +14,12 @@ computes it once and every follower verifies and stores the same body. ``header_
 including ``body_crc``.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from dataclasses import dataclass, field
 from enum import IntEnum
 from operator import lt
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -31,8 +29,8 @@ from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.util.crc import combine, crc32
 
-Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
-Packets: TypeAlias = npt.NDArray[np.uint32]
+type Json = str | int | float | bool | list[Json] | dict[str, Json] | None
+type Packets = npt.NDArray[np.uint32]
 
 MAGIC = 0x6542424B  # "KBBe" on disk
 HEADER_SIZE = 80
@@ -395,7 +393,7 @@ def _check_packets(entry: Entry) -> None:
         few = [packet & OFFSET_MASK for packet in packets.tolist()]
         first = few[0]
         last = few[-1]
-        rising = all(map(lt, few, few[1:]))
+        rising = all(map(lt, few, few[1:], strict=False))
     else:
         offsets = packets & OFFSET_MASK
         first = int(offsets[0])

@@ -4,8 +4,6 @@ Recent entries are the next to be committed and replicated. Looking them up in t
 interpreter's time (``docs/decisions/0015-send-large-entries-from-the-page-cache.md``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

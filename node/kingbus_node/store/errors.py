@@ -1,7 +1,5 @@
 """Errors of the log, classified by what the caller can do about them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kingbus_node.util.problems import ProblemError

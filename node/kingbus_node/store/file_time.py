@@ -1,7 +1,5 @@
 """The time from which the log holds a binlog file, for local and archived entries alike."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import numpy as np

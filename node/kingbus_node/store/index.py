@@ -8,11 +8,8 @@ reached, so that (file, position) never decreases. And once a CANCEL is committe
 first fragment to the CANCEL have `Flag.CANCELLED`, with both positions set to the start of that transaction.
 """
 
-from __future__ import annotations
-
 from operator import mul
 from struct import Struct
-from typing import TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -42,7 +39,7 @@ RECORD_SIZE = RECORD.itemsize
 if RECORD_SIZE != 64:
     raise AssertionError("an index record must be 64 bytes")
 
-Records: TypeAlias = npt.NDArray[np.void]
+type Records = npt.NDArray[np.void]
 # The weights detect reordered words. All are odd, so that every bit of a word counts.
 _PLAIN_WEIGHTS = tuple(range(1, 63, 2))
 _WEIGHTS = np.array((*_PLAIN_WEIGHTS, 0), np.uint32)  # 0 for the check word; the sums are below 2**26
@@ -73,7 +70,7 @@ def pack_record(row: tuple[int, ...]) -> bytes:
 
 def _check_bytes(record: bytes) -> bytes:
     """Return the check word of one packed record, as it is stored."""
-    check: int = sum(map(mul, _WORDS.unpack(record), _PLAIN_WEIGHTS)) % 65535 + 1
+    check: int = sum(map(mul, _WORDS.unpack(record), _PLAIN_WEIGHTS, strict=False)) % 65535 + 1
     return check.to_bytes(2, "little")
 
 

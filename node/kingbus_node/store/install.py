@@ -6,8 +6,6 @@ that was already moved is no longer in ``incoming``, which distinguishes it from
 vote are kept. So is the identity, unless the new log comes with one.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Sequence

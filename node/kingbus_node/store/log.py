@@ -8,8 +8,6 @@ Two states are kept. `state` covers the committed entries. `tail_state` covers a
 before it is written, and becomes the snapshot in the next segment's header.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

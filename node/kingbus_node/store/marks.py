@@ -8,8 +8,6 @@ the log is truncated, because it must never point past the end.
 ``hardstate`` is replaced atomically and durably, so a vote is on disk before it is sent.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import threading

@@ -4,12 +4,10 @@ Names and JSON forms are part of the log's format. A change names only the keys 
 release does not know are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
+from typing import Any, Literal, NamedTuple, Self, get_args, get_type_hints, overload
 
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, SavedErrant
 from kingbus_node.api.placement import Place
@@ -20,8 +18,7 @@ from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import decode, encode
 
-_T = TypeVar("_T")
-Changes: TypeAlias = dict[str, Json]
+type Changes = dict[str, Json]
 """The JSON of a STATE entry. Build it with `Key.to`."""
 
 
@@ -286,10 +283,10 @@ class Unrewound(NamedTuple):
     hidden: Sequence[str]  # those of them that are left from an earlier one, so that their GTIDs prove nothing
 
 
-class Key(Generic[_T]):
+class Key[T]:
     """A typed attribute of `Metadata`. It has its default while the stored value is missing or of another type."""
 
-    def __init__(self, name: str, default: _T) -> None:
+    def __init__(self, name: str, default: T) -> None:
         self.name = name
         self._default = default
 
@@ -299,18 +296,18 @@ class Key(Generic[_T]):
     @overload
     def __get__(self, metadata: None, owner: type) -> Self: ...
     @overload
-    def __get__(self, metadata: Metadata, owner: type) -> _T: ...
+    def __get__(self, metadata: Metadata, owner: type) -> T: ...
     def __get__(self, metadata: Metadata | None, owner: type) -> Any:
         if metadata is None:
             return self
         try:
             value = decode(_kinds()[self._attribute], metadata[self.name])
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             value = self._default
         vars(metadata)[self._attribute] = value  # Python looks there first, so each value is parsed once
         return value
 
-    def to(self, value: _T) -> Changes:
+    def to(self, value: T) -> Changes:
         """Return the change that sets this key. The default removes it."""
         stored = encode(value)
         return {self.name: None if stored == encode(self._default) else stored}

@@ -3,8 +3,6 @@
 A reader never looks past the watermark's visible index, so it sees only committed, whole transactions.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

@@ -15,8 +15,6 @@ Data that is kept after the mark is rewritten and synced. After a failed fsync, 
 disk does not, and a later fsync would not write them again.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -5,8 +5,6 @@ does not need the peer's segments to have the same boundaries, works in the acti
 files valid. Until an entry is repaired, its checksum stops readers from serving it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator
@@ -133,7 +131,7 @@ def _repair_header(segment: _Segment, peer: RepairSource) -> int:
     """Rebuild a segment's header block if it is corrupt, and return the offset of its first entry."""
     try:
         return segment.data_start()
-    except (CorruptLogError, FormatVersionError):
+    except CorruptLogError, FormatVersionError:
         state = peer.state(segment.first - 1)
     term = state.get("term")
     header = SegmentHeader(segment.first, term if isinstance(term, int) else 0, state)

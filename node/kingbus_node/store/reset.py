@@ -5,8 +5,6 @@ The old log's files are then removed and the new file is renamed; `Log.open` fin
 term, vote and identity are not part of the log, and are kept.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ In a log that was written live, most commits are entries of their own, and a seg
 are whole transactions that continue the binlog file and the GTIDs of the entry before them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Like ``kingbus verify`` it runs in its own process, but rate-limited and at the 
 scrub is stored beside the log in Unix seconds; a clock jump only makes the next one earlier or later.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import subprocess
@@ -59,7 +57,7 @@ class Scrub(Background):
         """When the last scrub finished, in Unix seconds; None if unknown."""
         try:
             return int((self._directory / FILE).read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _run(self) -> None:

@@ -6,8 +6,6 @@ so a segment is usable after earlier ones are purged. The block is written atomi
 corruption.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Read access to the segments of a directory, shared by the writer, the readers and recovery."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

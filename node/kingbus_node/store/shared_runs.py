@@ -7,8 +7,6 @@ When the memory is full, the runs that a cursor will reach soonest stay. If the 
 places would push out each other's runs before any was used, and pay for the copies too.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

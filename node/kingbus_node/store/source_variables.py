@@ -3,8 +3,6 @@
 The cluster metadata is repeated in every segment header and archive object, so the variables are stored compressed.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

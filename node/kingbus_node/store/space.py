@@ -7,8 +7,6 @@ stop only below a few MiB (`_COMMAND_RESERVE`) or after a failed write. A failed
 second, because that is the only way in which a quota shows.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -17,8 +17,6 @@ The rules for each entry:
 7. CONFIGURATION replaces `members`, which only the consensus layer interprets.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads events from the log one by one, for the work that needs a whole transaction and not a block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final

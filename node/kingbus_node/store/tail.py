@@ -5,8 +5,6 @@ whole transactions that continue the current source file, and never waits. It le
 to a cursor.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

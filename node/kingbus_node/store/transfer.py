@@ -9,8 +9,6 @@ previous one ends. `Log.install` then replaces the local log with it (see `store
 A copy keeps the original's modification time. Otherwise retention by age would start over on each new disk.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

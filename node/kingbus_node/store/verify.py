@@ -17,8 +17,6 @@ heavy on CPU and disk, so a node runs it in a separate process::
 This prints one JSON object per line: ``{"checked": bytes, "total": bytes}`` periodically, and finally the `Report`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import itertools

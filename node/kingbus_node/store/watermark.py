@@ -8,8 +8,6 @@ One word is the read lease: when the node was last caught up with a quorum. A hu
 its serve processes, but they see this word age.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import time

@@ -1,7 +1,5 @@
 """Parses TCP addresses, and names the default ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

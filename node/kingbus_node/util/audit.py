@@ -7,8 +7,6 @@ A line holds no error message and no SQL text, because both may quote a secret. 
 a node that is killed during a request writes none.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

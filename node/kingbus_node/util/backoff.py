@@ -1,7 +1,5 @@
 """Exponential backoff with jitter, without a limit on attempts."""
 
-from __future__ import annotations
-
 import random
 
 

@@ -1,7 +1,5 @@
 """Finds the earliest expiry among certificates."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from functools import lru_cache
@@ -34,6 +32,6 @@ def _validity(file: Path, _: Stamp) -> tuple[int, int] | None:
         from cryptography import x509  # slow to import, and a node may have no certificate to watch
 
         certificate = x509.load_pem_x509_certificate(text_files.read_bytes(file))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return int(certificate.not_valid_before_utc.timestamp()), int(certificate.not_valid_after_utc.timestamp())

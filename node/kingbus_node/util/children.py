@@ -5,8 +5,6 @@ of a second each, not in elapsed time, so a pause of the host or of the core pro
 A child exits as soon as the core process does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

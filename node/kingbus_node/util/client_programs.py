@@ -3,8 +3,6 @@
 They copy the dynamic loader and the libraries too, so that any C library will do.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _COPY: Final = r"""mkdir -p /tools/bin /tools/lib

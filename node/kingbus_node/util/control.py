@@ -7,8 +7,6 @@ Messages are pickled. The channel is no security boundary: both ends are of one 
 same files. Nothing else can reach the socket pair, and a client's input crosses it only as strings and numbers.
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import itertools
@@ -19,7 +17,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, NamedTuple, cast
 
 logger = logging.getLogger(__name__)
 
@@ -27,9 +25,6 @@ _MAX_PACKET: Final = 128 * 1024  # fits in a socket's default buffer
 _LAST: Final = b"\0"
 _MORE: Final = b"\1"
 _FD_SIZE: Final = array.array("i").itemsize
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class ControlClosedError(Exception):
@@ -101,7 +96,7 @@ class ControlSocket:
 
     # -- sending
 
-    def notify(self, method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def notify[**P](self, method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Have the other process run `method` in its receiving thread, in order; nothing happens if it has exited.
 
         A socket as the last argument is handed over, and closed here. It arrives as None if no descriptor is free.
@@ -110,7 +105,9 @@ class ControlSocket:
         service, name = method.__qualname__.split(".")
         self._send(_Call(0, service, name, args if passed is None else (*args[:-1], None), kwargs), passed)
 
-    def call(self, seconds: float, method: Callable[Concatenate[Any, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call[**P, R](
+        self, seconds: float, method: Callable[Concatenate[Any, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Have the other process run `method`, and return its result. Raises `CallError`."""
         number = next(self._numbers)
         (service, name) = method.__qualname__.split(".")

@@ -5,8 +5,6 @@ carry-less multiplication and reaches 10 to 50 GB/s, where zlib reaches 2 to 4 (
 more than a few KiB, and both give the same results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 combine: Callable[[int, int, int], int] | None

@@ -1,7 +1,5 @@
 """The exception for a rejected command."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from kingbus_node.util.problems import AnyCause, ProblemError, Text

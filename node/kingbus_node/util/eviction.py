@@ -1,15 +1,10 @@
 """Chooses the unauthenticated connection to drop at the connection limit, so that a flooding client evicts itself."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def choose_eviction(connections: Mapping[_T, str]) -> _T:
+def choose_eviction[T](connections: Mapping[T, str]) -> T:
     """Return the oldest connection of the address that has the most. `connections` maps each connection to its client's
     address, oldest first, and is not empty.
     """

@@ -1,7 +1,5 @@
 """Writes a file that appears under its name only once it is whole. The log's own files use `store.durable`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

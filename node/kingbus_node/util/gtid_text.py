@@ -1,7 +1,5 @@
 """Cleans up GTID sets that people paste. Stored data and SQL statements do not pass through here."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ The operator takes the nodes' settings from the BinlogCluster. The plugin takes 
 that it works with the operator of any release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ depends neither on the process at the other end, which may hang, nor on how busy
 tell as much, because a kernel ignores them once the backlog of a process that hangs is full.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts and lists things in a message, without letting it grow with their number."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -5,8 +5,6 @@ Modules log with ``logging.getLogger(__name__)`` and pass structured fields in `
 ``key=value``; in JSON they are members of the object. Never pass a secret to a logger: no filter would catch it.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Creates files that exist only in memory, and passes secrets to code that reads only files."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -4,8 +4,6 @@ Kubernetes sends each lookup to one of several DNS servers, and goes on using on
 minute. The C library repeats its query to the same one, and gives up after 10 s. A new lookup may get another one.
 """
 
-from __future__ import annotations
-
 import queue
 import socket
 import threading

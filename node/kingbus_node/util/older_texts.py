@@ -5,8 +5,6 @@ The phrases are those that the releases send, so they must not change. `without_
 ``protected.reasons``, which no release sends in parts.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

@@ -1,28 +1,24 @@
 """Compute the next item of a loop while the loop waits for a server."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.util.threads import in_thread
-
-_T = TypeVar("_T")
 
 _SWITCH_INTERVAL: Final = 0.0002  # seconds; by default, the loop would wait 5 ms for the GIL after each system call
 
 
-class Overlapped(Iterator[_T]):
+class Overlapped[T](Iterator[T]):
     """An iterator whose items cost CPU time. Two threads cannot compute at once, so the loop says when it waits."""
 
-    def __init__(self, items: Iterator[_T]) -> None:
+    def __init__(self, items: Iterator[T]) -> None:
         self._items = items
-        self._following: Future[_T] | None = None
+        self._following: Future[T] | None = None
 
-    def __next__(self) -> _T:
+    def __next__(self) -> T:
         following, self._following = self._following, None
         return next(self._items) if following is None else following.result()
 

@@ -1,7 +1,5 @@
 """Loads certificates and keys into `ssl` contexts, also in UTF-16 or with byte order marks. Raises OSError."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import ssl
@@ -30,16 +28,12 @@ def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | Non
 
 
 def client_context(ca: Path | None) -> ssl.SSLContext:
-    """Return a client context that trusts only `ca`, or without it the system's authorities.
-
-    Python 3.13 changed two defaults. Both are set here, so that every Python accepts the same certificates.
-    """
+    """Return a client context that trusts only `ca`, which may be an intermediate, or else the system's authorities."""
     text = None if ca is None else _converted_ca(ca)
     context = ssl.create_default_context(cafile=None if text else ca, cadata=text)
     # The strict checks refuse a CA without key usage, as `openssl req -x509` makes it, or without a key identifier, as
     # old EKS clusters have. curl and Kubernetes' clients accept both. The chain and the host name are still verified.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca` may be an intermediate authority
     return context
 
 

@@ -1,7 +1,5 @@
 """Issues all X.509 certificates, the operator's too. It is slow to import, so import it only where it is needed."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import secrets

@@ -8,12 +8,10 @@ To add to a problem, put it into another one as its cause, or into a `Message`. 
 commands into text, which is then shown as it is. To use a part of a problem, read that field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import groupby
-from typing import TYPE_CHECKING, Self, TypeAlias
+from typing import TYPE_CHECKING, Self
 
 from kingbus_node.util.suggestions import Spelling, Suggestion
 
@@ -70,7 +68,7 @@ class Message(_String):
         return bool(self.parts)
 
 
-Text: TypeAlias = str | Message
+type Text = str | Message
 """Text for users. A plain string will do where there is no command."""
 
 
@@ -108,7 +106,7 @@ class Problem:
         return str(self.message)
 
 
-AnyCause: TypeAlias = Text | Problem | BaseException
+type AnyCause = Text | Problem | BaseException
 """The types that an error takes as its cause."""
 
 

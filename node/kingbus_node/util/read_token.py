@@ -1,7 +1,5 @@
 """The names under which ``kingbus setup`` and the operator keep the read-only token."""
 
-from __future__ import annotations
-
 from typing import Final
 
 READ_TOKEN: Final = "read-token"

@@ -1,15 +1,10 @@
 """Detects changes to files, and reloads a value from them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 Stamp = tuple[tuple[int, int, int] | int, ...]
 """For each file: its inode, size in bytes and mtime in ns, or the errno if ``stat`` failed."""
@@ -31,7 +26,7 @@ def _stamp(file: Path) -> tuple[int, int, int] | int:
     return found.st_ino, found.st_size, found.st_mtime_ns
 
 
-class ReloadingFile(Generic[_T]):
+class ReloadingFile[T]:
     """The result of `load`, reloaded when `files` change. Thread-safe.
 
     If a reload fails, the old value is kept, the error is logged, and the reload is retried even without another
@@ -48,12 +43,12 @@ class ReloadingFile(Generic[_T]):
     def __init__(
         self,
         files: Sequence[Path],
-        load: Callable[[], _T],
+        load: Callable[[], T],
         failure: type[Exception],
         what: str,
         log: logging.Logger,
         *,
-        describe: Callable[[_T], str] | None = None,
+        describe: Callable[[T], str] | None = None,
         interval: float = 0.0,
     ) -> None:
         self._files = files
@@ -68,7 +63,7 @@ class ReloadingFile(Generic[_T]):
         self._last_error = ""
         self._value, self._stamp = self._read()
 
-    def get(self) -> _T:
+    def get(self) -> T:
         """Return the value, reloading it first if the files have changed."""
         with self._lock:
             now = time.monotonic()
@@ -82,7 +77,7 @@ class ReloadingFile(Generic[_T]):
         self.get()
         return self._last_error
 
-    def _read(self) -> tuple[_T, Stamp]:
+    def _read(self) -> tuple[T, Stamp]:
         """Return the value, and a stamp of its files taken before reading, so that no concurrent change is missed."""
         while True:
             files = [*self._files]

@@ -5,14 +5,11 @@ throughout the change, so no order in which files arrive makes a node refuse eit
 these files ignore them, also in a directory of users.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
-_Secret = TypeVar("_Secret", str, bytes)
 _OLD: Final = ".rotating-old"
 _NEW: Final = ".rotating-new"
 
@@ -32,7 +29,7 @@ def is_companion(name: str) -> bool:
     return name.endswith((_OLD, _NEW))
 
 
-def further_secrets(file: Path, read: Callable[[Path], _Secret]) -> Iterator[_Secret]:
+def further_secrets[Secret: (str, bytes)](file: Path, read: Callable[[Path], Secret]) -> Iterator[Secret]:
     """Yield the secrets in the `companions` of `file`. A missing or empty one has none. Raises what `read` does."""
     for companion in companions(file):
         with contextlib.suppress(FileNotFoundError):

@@ -4,8 +4,6 @@ That code uses this module instead of `time` and `threading`, which `make lint` 
 names with its own, so write ``runtime.sleep``, and do not import the names themselves.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from threading import Condition, Event, Lock, Thread
 from time import monotonic, sleep, time

@@ -7,8 +7,6 @@ it has one of the wordings in `server_wordings`. Any other, also one in another 
 a login and of a binlog dump stay whole, because there is no statement that they could quote.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final

@@ -7,8 +7,6 @@ where the server puts the name of an object, an account, a setting or a file. ``
 An error's first wording also stands for its messages in other languages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -6,8 +6,6 @@ blocks forever. ``queue.SimpleQueue.get`` can too, whatever its timeout, if the 
 The handler therefore only sets a flag, which the wait polls.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

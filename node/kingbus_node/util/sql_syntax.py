@@ -4,8 +4,6 @@ The patterns here are for `FLAGS`. Their possessive quantifiers (++, *+) make an
 backtracking.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final
@@ -46,7 +44,7 @@ def token_pattern(*, escapes: bool, ansi_quotes: bool, own: str, skipped: str = 
     """
     return re.compile(
         rf"""
-        (?: (?> \s++ | {skipped} ) )*+  # without (?>), Python before 3.11.5 skips what a failed attempt has read
+        (?: \s++ | {skipped} )*+
         (?: {own}
           | (?P<word> {LETTER}++ )
           | (?P<name> {NAME} )

@@ -1,7 +1,5 @@
 """The placeholder address of a standalone node, which has no ``raft.listen``."""
 
-from __future__ import annotations
-
 from typing import Final
 
 NO_ADDRESS: Final = "nowhere:0"

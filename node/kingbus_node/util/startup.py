@@ -1,7 +1,5 @@
 """Prepares a Kingbus process, and keeps its start cheap. `make bench-startup` measures it."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -8,8 +8,6 @@ which is only its words. The program that shows the message turns them into a co
 Advice that is only an option, or a command of another program, takes each of its values through `shell_words`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tells Linux, which serving binlogs needs, from the other systems on which client commands run."""
 
-from __future__ import annotations
-
 import os
 
 

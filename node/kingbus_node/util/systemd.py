@@ -1,7 +1,5 @@
 """Notifies systemd of state changes, as sd_notify(3) does: by a datagram to ``NOTIFY_SOCKET``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

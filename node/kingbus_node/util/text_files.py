@@ -1,7 +1,5 @@
 """Reads the text files that people edit, however their editor saved them."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 

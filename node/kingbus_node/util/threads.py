@@ -1,15 +1,10 @@
 """Daemon threads. Those of an executor would delay the process's exit while a server or a disk hangs."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from kingbus_node.util import runtime
-
-_T = TypeVar("_T")
 
 
 class Background(ABC):
@@ -33,9 +28,9 @@ class Background(ABC):
     def _run(self) -> None: ...
 
 
-def in_thread(name: str, work: Callable[[], _T]) -> Future[_T]:
+def in_thread[T](name: str, work: Callable[[], T]) -> Future[T]:
     """Run `work` in a new thread. Raises RuntimeError at the limit of threads."""
-    future = runtime.Future[_T]()
+    future = runtime.Future[T]()
 
     def run() -> None:
         try:

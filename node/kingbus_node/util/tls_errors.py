@@ -1,7 +1,5 @@
 """Clears the errors that a broken TLS connection leaves in OpenSSL's per-thread queue."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from typing import Final

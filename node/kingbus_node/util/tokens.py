@@ -1,7 +1,5 @@
 """The admin token and the read-only token, each of which is the same on all nodes of a cluster."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

@@ -9,14 +9,11 @@ ignored, so that releases can add fields. The ``metadata`` of a dataclass field 
 - ``rest``: it holds the object's unknown keys, which are written back unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from enum import StrEnum
 from functools import cache, partial
-from types import UnionType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 _hints = cache(get_type_hints)
 _Decoder = Callable[[Any, Any], Any]
@@ -29,8 +26,10 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
     """
     if type(value) is kind or (kind is float and type(value) is int) or (kind is str and isinstance(value, str)):
         return value
+    if isinstance(kind, TypeAliasType):
+        return decode(kind.__value__, value, new_names=new_names)
     origin = get_origin(kind)
-    if origin in (Union, UnionType):
+    if origin is Union:
         for option in get_args(kind):
             try:
                 return decode(option, value, new_names=new_names)
@@ -58,7 +57,7 @@ def _decode_array(kind: Any, value: list[Any], decode_item: _Decoder) -> object:
     if origin is Sequence or (origin is tuple and args[1:] == (...,)):
         return tuple(decode_item(args[0], item) for item in value)
     if hasattr(kind, "_fields"):
-        return kind(*map(decode_item, _hints(kind).values(), value))
+        return kind(*map(decode_item, _hints(kind).values(), value, strict=False))
     raise _mismatch(kind, value)
 
 

@@ -1,7 +1,5 @@
 """Parses and prints durations and sizes. The configuration, the environment, the CLI and the API share this grammar."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final

@@ -1,7 +1,5 @@
 """Turns pydantic's validation errors into messages for users."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

@@ -1,13 +1,9 @@
 """Polls for a condition outside this process. Within a process, wait on a condition variable instead."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from kingbus_node.util import runtime
 
-_T = TypeVar("_T")
 Pause = Callable[[float], object]
 """Lets that many seconds pass. It may raise to end the wait, as `Observer.check_interrupt` does."""
 
@@ -24,7 +20,7 @@ def polling(seconds: float, interval: float | Callable[[float], float], pause: P
         yield runtime.monotonic() - started
 
 
-def wait_until(condition: Callable[[], _T], seconds: float, interval: float, pause: Pause | None = None) -> _T | None:
+def wait_until[T](condition: Callable[[], T], seconds: float, interval: float, pause: Pause | None = None) -> T | None:
     """Return the first true value of `condition`, or None if there is none within `seconds`."""
     for _ in polling(seconds, interval, pause):
         if result := condition():

@@ -1,7 +1,5 @@
 """Wakes a thread that is polling its sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

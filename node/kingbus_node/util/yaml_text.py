@@ -1,10 +1,8 @@
 """Parses the YAML that people write. It refuses duplicate keys, and does not apply YAML 1.1's surprising types."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import yaml
 
@@ -69,7 +67,7 @@ def parse_yaml(text: str) -> Document:
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         raise YamlError(f"line {line} has a control character") from None
-    except (yaml.YAMLError, RecursionError, ValueError, LookupError, AttributeError):  # the last three: `!!int x`
+    except yaml.YAMLError, RecursionError, ValueError, LookupError, AttributeError:  # the last three: `!!int x`
         raise YamlError("") from None
 
 
@@ -95,14 +93,14 @@ def _advice(error: yaml.MarkedYAMLError, text: str) -> str:
 
 
 class _Loader(yaml.SafeLoader):
-    def resolve(self, kind: type[yaml.Node], value: str | None, implicit: object) -> str:
-        tag: str = super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
+    def resolve(self, kind: Any, value: Any, implicit: Any) -> str:  # noqa: ANN401 - they differ by the kind of node
+        tag: str = super().resolve(kind, value, implicit)
         name = tag.removeprefix(_TAG)
         if name in ("timestamp", "value") or (name in ("int", "float") and _OCTAL_OR_BASE_60.fullmatch(value or "")):
             return f"{_TAG}str"
         return tag
 
-    def compose_mapping_node(self, anchor: dict[object, yaml.Node]) -> yaml.MappingNode:
+    def compose_mapping_node(self, anchor: str | None) -> yaml.MappingNode:
         """Refuse a duplicate key. Here, merges (``<<``) have not yet added the keys that may be overridden."""
         node = super().compose_mapping_node(anchor)
         lines: dict[str, int] = {}

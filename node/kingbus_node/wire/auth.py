@@ -22,8 +22,6 @@ To prevent probing for user names, an unknown user gets the same packets and tim
 The exception: accounts limited to mysql_native_password can be recognized if there are also other accounts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Always test `client & offered`, never the client's flags alone. MySQL 9.7's libr
 DEPRECATE_EOF even if the server did not offer them, and then does not use them (captured).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import IntFlag
 from typing import Final

@@ -12,8 +12,6 @@
 The plugin's integers are little-endian, and InnoDB's big-endian. Functions raise MalformedError.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ left for the caller to parse. Layouts: "Command Phase" in the protocol documenta
 COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID as captured from MySQL 9.7.4 and MariaDB 10.11.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum, IntFlag, StrEnum
 from typing import Final

@@ -8,14 +8,12 @@ Clients and servers both use `Compression`. Sequence bytes count frames: a clien
 command, and a server continues from the number it received. Only MySQL supports zstd, with one zstd frame per frame.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
+from compression import zstd
 from enum import StrEnum
 from typing import Final
 
-from kingbus_node.util.zstd import zstd
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import malformed, too_large
 

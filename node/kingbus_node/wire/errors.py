@@ -4,8 +4,6 @@ Numbers and SQLSTATEs are from MySQL's "Server Error Message Reference", and app
 servers' own, because people search for them and clients match on them.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, Self
 

@@ -4,8 +4,6 @@ A length-encoded integer is one byte below 251, or 0xfc + 2 bytes, 0xfd + 3 byte
 with 0xfb, which is NULL in a row, or with 0xff, which starts an ERR packet.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.wire.errors import malformed

@@ -6,8 +6,6 @@ four reserved bytes hold extended capabilities. Versions before 11 are prefixed 
 checked only the first digit.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ above what any known client needs. The limit for a whole serve process (`serve.m
 Sizes that the protocol itself bounds, such as the strings of COM_REGISTER_SLAVE, are not listed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 # -- packet sizes; error 1153, and the connection is closed

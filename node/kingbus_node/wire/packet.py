@@ -5,8 +5,6 @@ one is shorter, and empty if the payload's length is a multiple of 0xffffff. Seq
 255 to 0, and restart at 0 with every command. ("MySQL Packets" in the protocol documentation.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ The layouts are those of "Command Phase" in the protocol documentation. A row ne
 0xfe only if it fills a whole packet, so the first byte of a packet tells rows from the packet that ends them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final
@@ -24,7 +22,7 @@ _HEAD: Final = 32
 """Leading payload bytes that are enough to read the status flags of any packet."""
 _HEADER_AND_FIRST_BYTE: Final = struct.Struct("<IB")
 
-_Grammar = Generator[None, bytes, None]
+_Grammar = Generator[None, bytes]
 """Receives the leading bytes of each packet other than a row, and returns at the end of the response."""
 
 

@@ -6,8 +6,6 @@ NULL. Dumps always end with the old EOF ("Protocol::EOF_Packet"; captured). Colu
 (captured), because clients convert values by type.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The model of a ``BinlogCluster``'s spec and status, and the CustomResourceDefinition generated from it."""
 
-from __future__ import annotations
-
 GROUP = "kingbus.io"
 VERSION = "v1alpha1"
 KIND = "BinlogCluster"

@@ -7,8 +7,6 @@ references, titles and nulls. A section that contains defaults has a default its
 in. That default is written out in full, because rules are validated against defaults as written.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import cache

@@ -4,8 +4,6 @@ Kubernetes documentation, "Quantity": a decimal number with a binary (Ki, Mi, ..
 exponent (e3) suffix. One quantity has several spellings, and the API server stores its canonical one.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from decimal import Decimal, DecimalException

@@ -1,7 +1,5 @@
 """The model of a BinlogCluster's status."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from pydantic import Field

@@ -5,8 +5,6 @@ are camelCase in Kubernetes and snake_case here. ``kubectl explain`` shows the d
 the constraints that its fields cannot express, in CEL (Kubernetes documentation, "Common Expression Language").
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from enum import StrEnum

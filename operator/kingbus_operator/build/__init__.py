@@ -3,5 +3,3 @@
 A builder takes ``Inputs`` and returns a plain dictionary for server-side apply. It has exactly the fields that the
 operator owns, without API server defaults or empty values.
 """
-
-from __future__ import annotations

@@ -4,8 +4,6 @@ A Secret that another operator maintains also holds the root password, or a serv
 names keys mounts only those, under the usual file names: the node's configuration is the same either way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

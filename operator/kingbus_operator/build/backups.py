@@ -4,8 +4,6 @@ Nodes of earlier releases run a dump tool, which their image lacks. With ``toolI
 client programs to a shared volume, with their dynamic loader and libraries, so that any C library will do.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_operator.api.types import Backups, Json

@@ -14,8 +14,6 @@ The pods' certificate is renewed when a third of its lifetime is left, or when i
 files. The node's `pki` module issues the certificates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -74,7 +72,7 @@ def _new_authority(existing: Certificates | None, common_name: str, now: datetim
 def _trusted_cas(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(tls_secret["ca.crt"].encode()))
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         return ()
 
 
@@ -85,7 +83,7 @@ def _has_propagated(certificate: x509.Certificate, now: datetime) -> bool:
 def _is_issued_by(leaf: Identity, issuer: x509.Certificate) -> bool:
     try:
         leaf.certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True
 
@@ -121,7 +119,7 @@ def _is_current(leaf: Identity, state: _CertState, names: Sequence[str], now: da
         return False
     try:
         alternatives = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return False
     return set(names) <= set(alternatives.get_values_for_type(x509.DNSName))
 
@@ -142,7 +140,7 @@ def _load(secrets: Certificates, now: datetime) -> _CertState | None:
         upcoming = _identity(secrets.ca_secret, "next") if "next.crt" in secrets.ca_secret else None
         kept = secrets.ca_secret.get("previous.crt")
         previous = tuple(x509.load_pem_x509_certificates(kept.encode())) if kept else ()
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         return None
     leaf = _leaf(secrets.tls_secret)
     trusted = _trusted_cas(secrets.tls_secret)
@@ -160,7 +158,7 @@ def _identity(values: Mapping[str, str], prefix: str) -> Identity:
 def _leaf(values: Mapping[str, str]) -> Identity | None:
     try:
         return _identity(values, "tls")
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         return None
 
 

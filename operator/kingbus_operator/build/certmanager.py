@@ -1,7 +1,5 @@
 """The cert-manager Certificate, for clusters that name an issuer."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.certificates import host_names
 from kingbus_operator.build.common import Inputs, manifest

@@ -1,7 +1,5 @@
 """Inputs, names, labels and object metadata that all builders share."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

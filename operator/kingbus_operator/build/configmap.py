@@ -1,7 +1,5 @@
 """The node's configuration file. All pods share it, and get their own settings from environment variables."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import yaml

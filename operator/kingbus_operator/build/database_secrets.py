@@ -1,7 +1,5 @@
 """The Secrets that the chart kingbus-mysql generates. They have no owner, because the volumes outlive the release."""
 
-from __future__ import annotations
-
 import secrets
 import string
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The Job that fills an empty server, for ``source.failover.autoFill``."""
 
-from __future__ import annotations
-
 from kingbus_node.util.job_pod import client_container
 from kingbus_operator.api.types import AccountRef, AutoFill, Json
 from kingbus_operator.build.accounts import (

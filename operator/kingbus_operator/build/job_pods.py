@@ -1,7 +1,5 @@
 """The pods of the operator's Jobs, which run in the nodes' image and with their pod settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kingbus_node.util.client_programs import COPY_TOOLS

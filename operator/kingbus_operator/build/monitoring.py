@@ -1,7 +1,5 @@
 """The PodMonitor and PrometheusRule, created only if the Prometheus operator's CRDs are installed."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from importlib.resources import files

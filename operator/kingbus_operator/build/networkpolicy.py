@@ -4,8 +4,6 @@ By default the MySQL and admin ports are open to all, since replicas and scraper
 also overrides a namespace's default-deny.
 """
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json, NetworkPolicyMode
 from kingbus_operator.build.common import Inputs, manifest, selector
 

@@ -1,7 +1,5 @@
 """All objects of a cluster, in the order in which they are applied: the pods' dependencies before the StatefulSet."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json
 from kingbus_operator.build import certmanager, monitoring
 from kingbus_operator.build.backups import backup_cron_job

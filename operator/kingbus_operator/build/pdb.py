@@ -1,7 +1,5 @@
 """The PodDisruptionBudget, which keeps a quorum during drains and evictions."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Inputs, manifest, selector
 

@@ -1,7 +1,5 @@
 """The pods' API permissions: get and patch their leader Service and EndpointSlices, and get their namespace."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Inputs, manifest
 

@@ -1,7 +1,5 @@
 """The Secrets that the operator creates: the CA, the pods' certificate and the admin API's tokens."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The Services: for the leader, all ready pods, the source and reads, and the headless one for the pods' DNS names."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json, ServiceTemplate, ServiceType
 from kingbus_operator.build.common import (
     ADMIN_PORT,

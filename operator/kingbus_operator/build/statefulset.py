@@ -4,8 +4,6 @@ Pods meet the ``restricted`` Pod Security Standard. Liveness checks only that th
 killed for following or catching up. Readiness checks that it serves committed data and has quorum contact.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

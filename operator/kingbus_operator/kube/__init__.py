@@ -2,5 +2,3 @@
 
 `node_status` turns a node's responses into the planner's views, after `lenient` has decoded them.
 """
-
-from __future__ import annotations

@@ -4,8 +4,6 @@ Server-side apply (Kubernetes documentation, "Server-Side Apply") is one PATCH, 
 read-modify-write. Every failure raises ``ApiError``, which the caller handles.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -67,7 +65,7 @@ async def login(kubeconfig: str | None = None) -> Configuration:
     """
     # With trust_env (for proxies and ~/.netrc), each request would use two threads.
     config = Configuration(connection_pool_maxsize=64, client_session_kwargs={"trust_env": False})
-    # Python 3.13's VERIFY_X509_STRICT refuses a CA without a key identifier, as old EKS clusters have, which
+    # Python's VERIFY_X509_STRICT refuses a CA without a key identifier, as old EKS clusters have, which
     # Kubernetes' own clients accept. The chain and the host name are still verified.
     config.disable_strict_ssl_verification = True
     try:
@@ -245,7 +243,7 @@ def _parse_error(status: int, text: str, retry_after: str | None) -> ApiError:
     try:
         response = json.loads(text)
         reason, message = str(response.get("reason", "")), str(response.get("message", message))
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         reason = "NotJson"
     wait = float(retry_after) if retry_after is not None and retry_after.isdecimal() else None
     return ApiError(status, reason, message[:_MAX_MESSAGE_LENGTH], wait)

@@ -4,21 +4,17 @@
 does not respond, and stop managing its cluster, even if it never reads that field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from functools import cache
-from types import NoneType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from kingbus_node.util.typed_json import decode
 
-_Record = TypeVar("_Record")
 
-
-def decode_leniently(kind: type[_Record], response: object) -> _Record:
+def decode_leniently[Record](kind: type[Record], response: object) -> Record:
     """Return a JSON value as the dataclass `kind`.
 
     A field that is missing or has the wrong type takes its default, or else the empty value of its type. An item of
@@ -57,7 +53,7 @@ def _decode_items(hint: Any, items: list[object]) -> tuple[object, ...]:  # noqa
 
 def _options(hint: Any) -> tuple[Any, ...]:  # noqa: ANN401
     """Return the members of a union, or any other type alone."""
-    return get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
+    return get_args(hint) if get_origin(hint) is Union else (hint,)
 
 
 @cache

@@ -5,12 +5,9 @@ image, so whatever goes on into a BinlogCluster's status is limited in size. The
 source and its candidates are spelt for the kubectl plugin. Those about a single node keep the neutral form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TypeVar
 
 from kingbus_node.api.binlogs import ArchiveStatus
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, Member, Status
@@ -35,8 +32,6 @@ from kingbus_operator.planning.observed import (
     dig,
     dig_list,
 )
-
-_Record = TypeVar("_Record")
 
 _NODES = "-nodes."
 """A substring of every pod's address, in any namespace: the end of the headless Service's name."""
@@ -130,7 +125,7 @@ def bootstrap_warnings(result: BootstrapResult) -> list[str]:
     return [_for_plugin(warning) for warning in result.warnings[:_MAX_WARNINGS] if warning]
 
 
-def decode_response(kind: type[_Record], response: object) -> _Record:
+def decode_response[Record](kind: type[Record], response: object) -> Record:
     """Return the parts of a response that the operator uses as the dataclass `kind`."""
     return decode_leniently(kind, decode_messages(within_limits(response)))
 

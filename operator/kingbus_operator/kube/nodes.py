@@ -4,8 +4,6 @@ Pods are reached by IP address, because DNS lags for a new pod. The bearer token
 certificate has been verified for its host name.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The API paths of the kinds that the operator uses."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from kingbus_operator.api import API_VERSION, PLURAL

@@ -11,5 +11,3 @@
 To report something that an administrator must fix, add a ``Problem`` to the plan or to the observation. It appears in
 the condition Degraded, with its code as the reason.
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """The actions that the operator can take on a cluster. A plan is an ordered list of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

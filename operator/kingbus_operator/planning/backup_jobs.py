@@ -4,8 +4,6 @@ The CronJob starts no job while an earlier one is unfinished, and a job that can
 deadline on the job would also end a long dump, so the operator limits only the time that a job spends waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Bootstraps a cluster, marks its volumes, and reports the volumes and archives that need a decision."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kingbus_node.util.problems import Problem

@@ -1,7 +1,5 @@
 """A condition of the status, and the form in which it is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

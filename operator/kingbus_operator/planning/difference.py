@@ -5,8 +5,6 @@ compared item by item, and quantity fields as numbers. This cannot detect a fiel
 every manifest is annotated with its own digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from kingbus_operator.api.quantity import same_quantity

@@ -5,8 +5,6 @@ anything. A cluster's Job always has the same name, so only one server is filled
 the next one replaces it, and hands on the record of the attempts so far.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -149,7 +147,7 @@ def _read_attempts(job: JobView) -> dict[str, _Attempt]:
     try:
         stored = json.loads(_annotation(job, _ATTEMPTS)).items()
         return {at: _Attempt(int(failures), float(ended), str(error)) for at, (failures, ended, error) in stored}
-    except (ValueError, TypeError, AttributeError):  # somebody has edited it
+    except ValueError, TypeError, AttributeError:  # somebody has edited it
         return {}
 
 

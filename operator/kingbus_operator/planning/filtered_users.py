@@ -8,8 +8,6 @@ The API server refuses an empty ``tables:``, but never sees one from ``kubectl a
 nulls. Two things still tell that a filter was meant: the dotted key, and kubectl's copy of the manifest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
@@ -55,7 +53,7 @@ def _applied_users(last_applied: str) -> dict[str, object]:
     """Return the items of ``access.users`` by name, as kubectl was given them."""
     try:
         users = dig_list(json.loads(last_applied), "spec", "access", "users")
-    except (ValueError, RecursionError):  # anyone can write an annotation
+    except ValueError, RecursionError:  # anyone can write an annotation
         return {}
     return {str(dig(user, "name")): user for user in users}
 
@@ -101,7 +99,7 @@ def _accepted(
         return True
     try:
         items = yaml.load(users_file, yaml.CSafeLoader)
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         return False
     return isinstance(items, list) and any(isinstance(item, dict) and item.keys() & keys for item in items)
 

@@ -4,8 +4,6 @@ The database chart passes its values on in these fields. It cannot tell an insta
 renders it, and its earlier releases gave the nodes neither value.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_operator.api.types import Cluster, Json, PodTemplate, Spec, Storage

@@ -3,8 +3,6 @@
 An upgrade of the database chart adds these fields, also while the pods' update is deferred or ``spec.image`` pins them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final

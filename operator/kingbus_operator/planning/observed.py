@@ -1,7 +1,5 @@
 """The observed state of a cluster: its objects, pods, volumes and node statuses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -4,8 +4,6 @@ Only the operator may read pods, and only the leader knows which servers could b
 placement, and its judgement is shown only while it is about the places that the pods have now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -15,8 +15,6 @@ The rules, in order of priority:
 Each plan is computed from a fresh observation, without stored state, so the operator may be killed at any point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 

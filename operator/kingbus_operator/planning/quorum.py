@@ -4,8 +4,6 @@ Only a leader with quorum contact knows the members, the voters, and which of th
 section 3.3: a majority of the voters must be up for anything to be committed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from kingbus_operator.planning.observed import MemberView, NodeView, Observed

@@ -1,7 +1,5 @@
 """The operator's part in the Service ``<name>-read``, whose addresses are otherwise the leader's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kingbus_node.util.problems import Problem

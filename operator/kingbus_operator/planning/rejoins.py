@@ -3,8 +3,6 @@
 The status lists what has been reported, so that each Event is created once, also across restarts of the operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ Such a change gives a new pod template like any other, because nodes of earlier 
 whose node has loaded the new file gets the new template's digests instead, and so counts as up to date.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from datetime import datetime

@@ -9,8 +9,6 @@ provisioned, an autoscaler adds a host, a controller creates a Secret, a server 
 rollout only after `PROGRESS_DEADLINE`, unless it is known to last until an administrator acts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

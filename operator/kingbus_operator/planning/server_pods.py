@@ -4,8 +4,6 @@ Service meshes need an endpoint's ``targetRef``, and ``externalTrafficPolicy: Lo
 may not read pods, and must not wait for the operator in a failover. So the candidates' pods are described in advance.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -13,8 +13,6 @@ Kubernetes would replace the highest ordinal first, whatever its role. The rules
 A standby has only replicas, and reading its source takes the place of the applications' writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

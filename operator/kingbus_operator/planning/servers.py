@@ -1,7 +1,5 @@
 """The status and the Events of the database servers, and of changes of source."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kingbus_operator.api.types import Json

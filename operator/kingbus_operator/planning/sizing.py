@@ -1,7 +1,5 @@
 """Decides how many members and pods a cluster needs now, on its way to ``spec.replicas``."""
 
-from __future__ import annotations
-
 from kingbus_operator.planning.observed import (
     MAX_PODS,
     Desired,

@@ -3,8 +3,6 @@
 The database chart has that value by default, and cannot tell an installation from an upgrade when Argo CD renders it.
 """
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json, Spec, Spread
 from kingbus_operator.build.statefulset import needs_own_host
 from kingbus_operator.planning.observed import Observed, PodView, dig

@@ -4,8 +4,6 @@ Only the log says whether a cluster is a standby, and a new log takes that from 
 bootstraps a cluster whose nodes lack ``source.standby``, and never takes that section from a standby.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

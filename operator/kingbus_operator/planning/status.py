@@ -18,8 +18,6 @@ generation that the leader has put into effect, so ``kubectl wait`` does not tak
 - **Reconciling** and **Stalled**: see `rollout`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Sequence

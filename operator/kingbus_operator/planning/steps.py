@@ -4,8 +4,6 @@ Each function yields the steps that it finds due, and the plan takes only the fi
 a wait, which holds back every later step. `planning.plan` lists the rules that this order serves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

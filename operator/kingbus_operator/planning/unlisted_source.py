@@ -4,8 +4,6 @@ With failover, only a promotion may move the source, because only that fences th
 server would leave two servers writable, and the nodes would no longer manage one of them.
 """
 
-from __future__ import annotations
-
 from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Source

@@ -8,8 +8,6 @@ While an update waits, recreated pods keep their template. A spec change in that
 each release must write configuration that the previous release's nodes can read.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from datetime import datetime, time, timedelta

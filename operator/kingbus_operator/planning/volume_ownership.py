@@ -7,8 +7,6 @@ incarnation accepts it. Later every claim gets the id, so that any retained volu
 allowed only if no id is recorded anywhere, there has never been a leader, and every volume reports that it is empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -2,5 +2,3 @@
 
 `run` assembles the process. Only `watch` uses kopf, which runs in a thread of its own.
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """Executes the actions of a plan, through the Kubernetes API and the nodes' admin API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import assert_never
 

@@ -4,8 +4,6 @@ Admission webhooks and policies may mutate an object, for example to use a regis
 then counts as converged. Another controller may also revert each apply, which would otherwise loop forever.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace

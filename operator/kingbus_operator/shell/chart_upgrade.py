@@ -3,8 +3,6 @@
 It makes the changes that Helm cannot make, or that would make Helm fail with half of the objects upgraded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A template cannot do that. Argo CD renders a chart without access to the cluster
 every sync. This program only creates Secrets: it neither reads nor changes one that exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Events for ``kubectl describe``."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import datetime
 

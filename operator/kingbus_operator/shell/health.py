@@ -5,8 +5,6 @@ requests that are large or slow. At the connection limit, it drops the oldest co
 most, so that probes get through.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

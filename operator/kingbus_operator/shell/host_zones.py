@@ -1,7 +1,5 @@
 """Reads the zones of Kubernetes nodes. They rarely change, so one request serves all clusters for some minutes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from datetime import datetime, timedelta

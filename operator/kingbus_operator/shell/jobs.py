@@ -1,7 +1,5 @@
 """Reads a cluster's Jobs: the one that fills a server, and the unfinished ones of its backup CronJob."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from kingbus_operator.api.types import Json

@@ -4,8 +4,6 @@ Clocks are never compared between hosts: a Lease has expired once this process h
 The holder renews it every few seconds, and stops acting well before another operator may take over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -138,7 +136,6 @@ class Lease:
         self._renewed = None
         try:
             # The Lease expires soon after this deadline, and shutdown must fit in the pod's grace period.
-            # This task is cancelled, so `asyncio.timeout` would not raise TimeoutError before Python 3.11.3.
             await asyncio.wait_for(self._release_with_retries(), self._deadline)
         except TimeoutError:
             log.warning("could not release the Lease: no response for %.0f s", self._deadline)

@@ -1,7 +1,5 @@
 """The operator's metrics, in Prometheus' text format."""
 
-from __future__ import annotations
-
 from collections import Counter as Count
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest

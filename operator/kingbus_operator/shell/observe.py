@@ -1,7 +1,5 @@
 """Observes a cluster: its objects, pods, volumes, the Secrets that it names, and its nodes' statuses."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Reads from a pod's status whether it is ready, and why it cannot start."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

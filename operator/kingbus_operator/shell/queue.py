@@ -7,8 +7,6 @@ A reconciliation may wait a minute for a node, and tenants choose the nodes' ima
 share of the worker slots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Each reconciliation starts from a fresh observation, and no essential state is k
 killed at any point, the next one continues.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import uuid

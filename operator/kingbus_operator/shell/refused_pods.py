@@ -1,7 +1,5 @@
 """Finds out why a StatefulSet lacks pods. Its controller reports that only in Events, and not in the status."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final

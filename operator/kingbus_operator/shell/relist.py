@@ -1,7 +1,5 @@
 """Lists all clusters periodically, to find any that a watch has missed, and namespaces that are out of reach."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Assembles the operator and runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Reads the StatefulSet that ``source.failover.rollingUpdate`` names, and its pods."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -1,12 +1,10 @@
 """Finds the Services through which the spec names the source and the other managed servers, and their pods."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.kube.client import Api, ApiError
@@ -16,7 +14,7 @@ _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _MAX_PODS: Final = 64
 _MAX_ALIASES: Final = 3  # how many ExternalName Services are followed: they may form a loop
 
-PodsBySelector: TypeAlias = Mapping[tuple[tuple[str, str], ...], list[Json]]
+type PodsBySelector = Mapping[tuple[tuple[str, str], ...], list[Json]]
 """Lists of pods, by the sorted labels that have selected them."""
 
 

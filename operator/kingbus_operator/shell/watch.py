@@ -8,8 +8,6 @@ cancelling its task. When it ends, it cancels every task of its loop, so the Lea
 there. Outside the main thread, it also leaves the signals alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging
@@ -160,7 +158,7 @@ async def credentials_for_kopf(configuration: Configuration) -> kopf.ConnectionI
 def session_for_kopf(credentials: kopf.ConnectionInfo) -> kopf.AiohttpSession:
     """Open a session that accepts the same API server certificates as `kube.client.login`. kopf closes it.
 
-    kopf's own session has the strict X.509 checks of Python 3.13, and no setting turns them off.
+    kopf's own session has Python's strict X.509 checks, and no setting turns them off.
     """
     context = credentials.as_ssl_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -3,8 +3,6 @@
 The argument is a file of settings. The program stores its place after each commit, and resumes there after an error.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Follows some tables with python-mysql-replication, and prints each commit's inserted rows (see ../followers.py)."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Reads a binary log with python-mysql-replication and prints what it has read (see ../reading.py)."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """The local cluster: two connected nodes, a control plane on the first, DNS, volumes and images."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

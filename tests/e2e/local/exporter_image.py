@@ -1,7 +1,5 @@
 """A substitute for the image prom/mysqld-exporter, which the local cluster cannot pull: Debian's build of it."""
 
-from __future__ import annotations
-
 from scripts.release.image import Buildah
 from support.tools import mysqld_exporter
 

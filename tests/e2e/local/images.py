@@ -1,7 +1,5 @@
 """An image archive of one program, as `docker save` would write it."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

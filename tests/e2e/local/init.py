@@ -1,7 +1,5 @@
 """The init process of a node's PID namespace. It reaps orphans; when it exits, all of the node's processes die."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

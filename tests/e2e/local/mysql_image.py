@@ -4,8 +4,6 @@ It has that image's paths, user and option files, and mysql_entrypoint.sh sets u
 It does not switch from root to that user, and ignores the variables that Kingbus's manifests do not use.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

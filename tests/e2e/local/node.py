@@ -1,7 +1,5 @@
 """One node: its namespaces, its cgroups, and the processes in them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -389,7 +387,7 @@ def _start_time(pid: int) -> int | None:
     """Return a process's start time, which detects PID reuse, or None if it is gone or a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return None if fields[0] in "ZX" else int(fields[19])
 

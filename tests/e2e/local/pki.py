@@ -1,7 +1,5 @@
 """The certificates and kubeconfigs of a cluster, written into one folder."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Kubernetes and etcd are those of `support.kube.binaries`. containerd, the CNI pl
 CoreDNS and the pause container are built with Go, because no package has a suitable version.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The alerts in deploy/monitoring pass promtool's checks, and fire only when they should."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

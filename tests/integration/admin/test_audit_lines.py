@@ -1,7 +1,5 @@
 """Audit lines in the logs of real nodes."""
 
-from __future__ import annotations
-
 from support import audit_lines
 from support.commands import kingbus
 from support.testbeds.cluster_chain import ClusterChain

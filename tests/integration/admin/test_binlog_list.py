@@ -1,7 +1,5 @@
 """`GET /v1/binlogs` describes the files of former sources by what they hold."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from itertools import pairwise

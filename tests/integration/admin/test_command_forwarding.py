@@ -1,7 +1,5 @@
 """Any node accepts a leader-only command and forwards it. The leader runs it at most once."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

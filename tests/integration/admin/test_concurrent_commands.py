@@ -1,7 +1,5 @@
 """Concurrent HTTP commands to a real node: each is run or rejected, and none overwrites another."""
 
-from __future__ import annotations
-
 import json
 import socket
 import urllib.error

@@ -1,7 +1,5 @@
 """A running node reports mistakes in its configuration and its users file, and keeps its users."""
 
-from __future__ import annotations
-
 import pymysql
 import pytest
 from click.testing import CliRunner

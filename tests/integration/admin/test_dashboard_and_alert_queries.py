@@ -4,8 +4,6 @@ Alert expressions are evaluated with `bool` after each comparison. A healthy clu
 metric or mismatched labels still return nothing.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """A table filter as an administrator sees it on a real node: in its log, SHOW GRANTS, the CLI and the metrics."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A node's metrics pass `promtool check metrics`."""
 
-from __future__ import annotations
-
 import subprocess
 
 from support.tools.prometheus import ensure

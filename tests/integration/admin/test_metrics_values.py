@@ -1,7 +1,5 @@
 """Metrics of a real node under load, compared with what the source wrote and what its clients have counted."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Status, metrics and SHOW REPLICA STATUS of a node with a real source and a real replica."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from collections.abc import Callable

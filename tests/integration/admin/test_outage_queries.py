@@ -1,7 +1,5 @@
 """What the operator's alerts and the dashboard's panels say when data is bad or missing, as promtool evaluates them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

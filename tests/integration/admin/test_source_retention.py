@@ -1,7 +1,5 @@
 """Status says how long the cluster may be away from its source. RDS and Azure are imitated on stock servers."""
 
-from __future__ import annotations
-
 import urllib.request
 
 from support.nodes.status import source_status, status_rows

@@ -3,8 +3,6 @@
 `make pictures` saves screenshots for the docs.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

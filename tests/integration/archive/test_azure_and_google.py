@@ -1,7 +1,5 @@
 """``az://`` on Azurite, and ``gs://`` on a stand-in. Every client has a loopback endpoint and a credentials file."""
 
-from __future__ import annotations
-
 import os
 import traceback
 

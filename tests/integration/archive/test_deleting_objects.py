@@ -1,7 +1,5 @@
 """``backup prune`` and ``backup delete`` on real S3 servers: batches, versioning and Object Lock."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

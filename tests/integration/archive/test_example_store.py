@@ -1,7 +1,5 @@
 """The object store of deploy/example works with its pod's arguments and Secrets."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 

@@ -1,7 +1,5 @@
 """The owner and mode of files in a ``file://`` archive."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

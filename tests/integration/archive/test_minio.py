@@ -3,8 +3,6 @@
 Every client here has a loopback endpoint and a credentials file.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 

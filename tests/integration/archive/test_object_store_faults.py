@@ -3,8 +3,6 @@
 The fault is reported, only clients that need the store wait for it, and no dump skips over a gap.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

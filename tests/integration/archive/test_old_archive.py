@@ -1,7 +1,5 @@
 """What commands cost on an old archive, in requests. ``make bench-age`` also measures CPU time and memory."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

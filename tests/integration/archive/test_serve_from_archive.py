@@ -1,7 +1,5 @@
 """Binlogs in a real object store are served like local ones."""
 
-from __future__ import annotations
-
 import pytest
 from support.jobs.archives import TINY_STORAGE, verify_archive
 from support.object_stores.object_store import ObjectStore

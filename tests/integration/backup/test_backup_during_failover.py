@@ -1,7 +1,5 @@
 """A failover during a clone backup succeeds, and leaves either a backup that restores the right data, or none."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

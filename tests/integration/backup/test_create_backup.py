@@ -1,7 +1,5 @@
 """`kingbus backup create` with real servers: a backup matches its GTIDs, or it does not exist."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A dump that the server's own client loads gives an equal server, whatever the values and definitions."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

@@ -1,7 +1,5 @@
 """``backup prune --binlogs`` beside a running node."""
 
-from __future__ import annotations
-
 import json
 import os
 

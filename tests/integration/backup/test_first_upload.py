@@ -1,7 +1,5 @@
 """A backup just after the set-up waits for the first upload, and one with a wrong archive.url does not."""
 
-from __future__ import annotations
-
 import pytest
 from support.jobs.archives import archive_status
 from support.nodes.processes import NodeProcess

@@ -2,8 +2,6 @@
 the global read lock, yet the copies are exact, and the applications get no error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

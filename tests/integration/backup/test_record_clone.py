@@ -1,7 +1,5 @@
 """`kingbus backup create --method clone`, and the donor that plays such a backup to a real recipient."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A dump reads one snapshot over several connections, and only DDL on its own objects stops it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

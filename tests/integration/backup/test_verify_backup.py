@@ -1,7 +1,5 @@
 """`kingbus backup verify` on real servers, and the servers that `backup create` must not take for the source."""
 
-from __future__ import annotations
-
 import shutil
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """`kingbus backup verify` and periodic dumps in an archive with clones."""
 
-from __future__ import annotations
-
 import json
 import os
 from functools import partial

@@ -1,7 +1,5 @@
 """A source with a spare server, on which tests run ``kingbus backup verify``."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

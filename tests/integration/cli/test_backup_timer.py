@@ -1,7 +1,5 @@
 """The systemd units for scheduled backups, on imitated hosts."""
 
-from __future__ import annotations
-
 import configparser
 import json
 import shutil

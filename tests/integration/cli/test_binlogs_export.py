@@ -1,7 +1,5 @@
 """``kingbus binlogs export`` and ``events`` with the files of real sources."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kingbus binlogs list`` and ``find``: each file's contents, and the position of a timestamp or GTID."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

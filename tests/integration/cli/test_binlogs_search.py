@@ -1,7 +1,5 @@
 """``kingbus binlogs search`` on the binlogs of real sources, through a node and through its archive."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The CLI against three real nodes: a command has the same effect and output on every node."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """`kingbus config apply` on nodes with imitated hosts, and on nodes that read the cluster's directory."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kingbus demo` shows that the replica equals the source, and cleans up however it ends."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

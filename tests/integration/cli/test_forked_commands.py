@@ -1,7 +1,5 @@
 """The commands that tests fork behave like those that users start: see `support.forking`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

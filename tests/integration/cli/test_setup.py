@@ -3,8 +3,6 @@
 Also runs the manual's configurations of Prometheus and of HAProxy, which lets a replica survive the loss of its node.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """A DBA's commands work on real servers without the calls that only Linux has."""
 
-from __future__ import annotations
-
 import pytest
 from support import not_linux
 from support.commands import run

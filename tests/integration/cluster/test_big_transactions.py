@@ -2,8 +2,6 @@
 and several minutes, so `make test` leaves it out.
 """
 
-from __future__ import annotations
-
 import pytest
 from support.nodes.usage import peak_memory
 from support.testbeds.cluster_chain import ClusterChain

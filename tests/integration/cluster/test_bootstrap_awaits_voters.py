@@ -1,7 +1,5 @@
 """A new cluster starts leader work only once it has the expected voters, or once that number is lowered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -2,8 +2,6 @@
 checker would detect it if they did.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

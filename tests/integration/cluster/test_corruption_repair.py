@@ -4,8 +4,6 @@ The tests change a byte in a segment file that a replica will read. With binlog 
 stop permanently. Without them, the corruption would go undetected.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import urllib.request

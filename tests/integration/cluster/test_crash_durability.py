@@ -2,8 +2,6 @@
 order on every node.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """A node's disk hangs, fails or is full: the cluster continues without that node, and the node reports why."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

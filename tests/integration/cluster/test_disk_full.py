@@ -1,7 +1,5 @@
 """Writes fail because the disk is full: no node exits, nothing is lost, and work resumes once there is space."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ A full node transfers leadership, reports why, loses nothing, and resumes by its
 are full, they still serve replicas, and a purge frees space.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ This applies as soon as its data directory belongs to another cluster, and no me
 cluster on it.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ Its replica stays connected, the purged start of the log is not needed, and the 
 reported and rate-limited.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Nodes that are partitioned from the majority stop serving replicas within the isolation timeout."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

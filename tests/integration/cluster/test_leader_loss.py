@@ -4,8 +4,6 @@ After each test, every node holds exactly what the source has executed, and ever
 errant transactions. At the end, the binlogs of all nodes equal the source's byte for byte.
 """
 
-from __future__ import annotations
-
 import pytest
 from support.nodes.processes import NodeProcess
 from support.testbeds.cluster_chain import ClusterChain

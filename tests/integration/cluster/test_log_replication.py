@@ -1,7 +1,5 @@
 """Several nodes on real sockets and disks: they agree on one log, and lose nothing that was committed."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

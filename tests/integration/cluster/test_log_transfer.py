@@ -1,7 +1,5 @@
 """Nodes without a log, or with one too old, copy segments from the leader as files, and join even after purges."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The near site is the preferred leader, then the next site. The far site is a witness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ A node without quorum contact reports that and disconnects its replicas, a retur
 and nothing is lost. `make chaos` combines these faults with all others.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The node process: signals, exit codes and startup errors. The source is unreachable in these tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

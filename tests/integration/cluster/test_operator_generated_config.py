@@ -5,8 +5,6 @@ certificates also cover `localhost`). The tests query the nodes with the operato
 certificates, and run the preStop hook.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -19,7 +17,6 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TypeVar
 
 import pymysql
 import pytest
@@ -46,8 +43,6 @@ NAMES = Names("orders", "shop")
 PODS = [NAMES.pod(ordinal) for ordinal in range(3)]
 TOKEN = "token-of-the-test"
 CLUSTER = "cluster-of-the-test"
-
-_T = TypeVar("_T")
 
 
 def certificates(present: Certificates | None, now: datetime) -> Certificates:
@@ -107,12 +102,12 @@ class Deployed:
         """Run a command as `kubectl exec` or a hook would."""
         return run(sys.executable, *command, env=self.environment(pod), check=False)
 
-    def call(self, work: Callable[[HttpNodes, Target], Awaitable[_T]], pod: str, token: str = TOKEN) -> _T:
+    def call[T](self, work: Callable[[HttpNodes, Target], Awaitable[T]], pod: str, token: str = TOKEN) -> T:
         """Call the node with the operator's client, which verifies the certificate against the pod's name."""
         ca = self.certificates.tls_secret["ca.crt"]
         target = Target("127.0.0.1", NAMES.host(pod), ca, token, self.admin[pod].number)
 
-        async def main() -> _T:
+        async def main() -> T:
             async with HttpNodes() as nodes:
                 return await work(nodes, target)
 
@@ -223,7 +218,7 @@ def _strings(value: object) -> list[str]:
     return [str(item) for item in value]
 
 
-def _or_none(ask: Callable[[], _T]) -> _T | None:
+def _or_none[T](ask: Callable[[], T]) -> T | None:
     """Return the node's response, or None if the request fails."""
     try:
         return ask()

@@ -2,8 +2,6 @@
 cover the address that it claims.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Peer links come up whichever side connects first, and again when a name resolves to a new address."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -2,8 +2,6 @@
 not the core. `make bench-heartbeats` measures this with 500 readers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The other nodes are paused (SIGSTOP), so they stop responding while their connections stay open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

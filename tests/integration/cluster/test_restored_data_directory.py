@@ -1,7 +1,5 @@
 """A node's data directory is restored from an old copy, such as a VM snapshot."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -3,8 +3,6 @@
 This holds when data directories are lost, restored or brought back, and for any order of starts and membership changes.
 """
 
-from __future__ import annotations
-
 import shutil
 import tarfile
 import threading
@@ -13,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support import tarballs
 from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, note, notes
 from support.paths import TESTS
 
@@ -363,7 +360,7 @@ def test_bootstrap_is_idempotent_and_checks_incarnation(lab: Lab) -> None:
 @pytest.mark.parametrize("count", [1, 3])
 def test_data_of_release_0_1_0_still_works(lab: Lab, tmp_path: Path, count: int) -> None:
     with tarfile.open(OLD_DATA) as archive:
-        tarballs.unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     nodes = [lab.add(lab.network.add_proxy(f"127.77.{count}.{number}", 7401)) for number in range(1, count + 1)]
     for node in nodes:
         shutil.copytree(tmp_path / f"of-{count}" / node.name, node.directory)

@@ -1,7 +1,5 @@
 """Outdated data directories that return to a cluster cannot elect a leader with a diverged history."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import time

@@ -3,8 +3,6 @@
 Without Kingbus's statement, MySQL 8.0 and 8.4 leave orphans in some of these tables.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 import pytest

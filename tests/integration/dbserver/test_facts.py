@@ -1,7 +1,5 @@
 """Each fact, and the dialect's statements, on every server release."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Fingerprints see every change to a server's data, and nothing else, on every server release."""
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A server quotes its clients' statements byte for byte. That must not keep Kingbus from reading its sessions."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

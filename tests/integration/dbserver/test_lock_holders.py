@@ -1,7 +1,5 @@
 """Who or what holds up a replica's applier or a flush, with and without performance_schema."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Setting up parallel apply changes only defaults, takes effect on a running replica, and can be taken back."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A real server's errors name what has failed, but show no statement and no value."""
 
-from __future__ import annotations
-
 import traceback
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Short dumps on every server release, with the replication account."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The facts about tables and binlog files that a rewind reads, on every server release."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 

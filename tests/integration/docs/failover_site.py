@@ -1,7 +1,5 @@
 """A reader of the manual's tasks for failover, with stock servers."""
 
-from __future__ import annotations
-
 import re
 
 from support.manual.documents import blocks

@@ -1,7 +1,5 @@
 """The manual's account for MariaDB can log in, and its password is in no binlog, which replica users can read."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

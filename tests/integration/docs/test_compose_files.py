@@ -3,8 +3,6 @@
 Docker is not used: its own settings (names, ports, volumes) are only checked statically.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

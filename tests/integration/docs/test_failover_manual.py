@@ -3,8 +3,6 @@
 Only the names differ: each machine is a directory with a loopback address, and the servers have other ports.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

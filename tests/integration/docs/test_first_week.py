@@ -1,7 +1,5 @@
 """An administrator's first week on stock MySQL, as the manual prints it, on three nodes and under writes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

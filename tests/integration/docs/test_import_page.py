@@ -1,7 +1,5 @@
 """Run docs/tasks/import-a-dump.md, and follow status's advice after a dump has replaced the accounts."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The commands of the pages on replicas and other readers, as printed, between real servers."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

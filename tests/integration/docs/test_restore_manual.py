@@ -1,7 +1,5 @@
 """The commands of the pages on backups and restores, as printed, between real servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime

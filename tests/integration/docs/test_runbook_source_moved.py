@@ -3,8 +3,6 @@
 After each kind of source failure, the cluster reconnects and its replica converges without intervention.
 """
 
-from __future__ import annotations
-
 import pytest
 from support.manual.runbook import Runbook
 from support.servers.backups import backup, from_backup

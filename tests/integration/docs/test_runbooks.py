@@ -4,8 +4,6 @@ the restored server has every row.
 Only the names differ: each machine is a directory with a loopback address, and the servers have other ports.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The manual's recipe for pt-online-schema-change, at the source and through a node."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """Run the commands of docs/tasks/set-up-a-cluster-by-hand.md against a real source."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Run docs/tutorials/one-machine.md and docs/tasks/turn-on-semi-sync.md, and grow a node that was started by hand."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The commands that undo a mistake, as the README and the manual print them."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Follow the manual's upgrade from MySQL 8.0 to 8.4 on stock servers, while clients write through HAProxy."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Run the commands of docs/tasks/upgrade.md on a cluster of three nodes."""
 
-from __future__ import annotations
-
 import pytest
 from support.manual.reader import Reader
 from support.manual.scraping import MONITOR, assert_prometheus_scrapes

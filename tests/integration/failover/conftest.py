@@ -1,7 +1,5 @@
 """Fixtures for switchover and failover under load, on each release that Kingbus can manage."""
 
-from __future__ import annotations
-
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 

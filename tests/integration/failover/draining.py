@@ -1,7 +1,5 @@
 """Drains a server of the failover test bed, and waits for its clients."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from support.failover.testbed import send_command

@@ -1,7 +1,5 @@
 """Changes the configuration files of running nodes, and has the nodes reload them."""
 
-from __future__ import annotations
-
 import yaml
 from support.failover.testbed import send_command
 

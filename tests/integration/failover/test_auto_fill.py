@@ -1,7 +1,5 @@
 """The program of the operator's Job that fills an empty server."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Sessions that stand in the way of a failover: a reader's on the candidate, and a full pool's."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack, closing, suppress
 

@@ -1,7 +1,5 @@
 """A source whose waiting commits use up max_connections gets room for the cluster, and then its own limit back."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A crash gets the wait of `crashed_after`, a lost host that of `host_down_after`, and a shutdown that of `after`."""
 
-from __future__ import annotations
-
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor

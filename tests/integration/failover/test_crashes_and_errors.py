@@ -1,7 +1,5 @@
 """Crashes and replication errors after which a server has every GTID, but perhaps not every row."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

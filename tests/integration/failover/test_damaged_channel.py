@@ -1,7 +1,5 @@
 """A crash can cut MariaDB's replication files short. It then refuses CHANGE MASTER and START SLAVE with error 1201."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

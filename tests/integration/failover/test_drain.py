@@ -1,7 +1,5 @@
 """`kingbus source drain` and its shutdown hook lose no commit, with and without a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

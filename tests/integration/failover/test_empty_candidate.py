@@ -1,7 +1,5 @@
 """A server with every GTID, but without the data from before them, is no candidate."""
 
-from __future__ import annotations
-
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, follow_advice, supervised, wait_unprotected_reason
 

@@ -1,7 +1,5 @@
 """Sources are killed, frozen, partitioned and fenced under load: a sample of `make failover`, and further cases."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

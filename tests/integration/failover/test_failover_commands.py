@@ -1,7 +1,5 @@
 """Failover commands are safe to retry, and one that is refused changes nothing."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Status, its page and the metrics name the last failover and the servers that need work, until those are retired."""
 
-from __future__ import annotations
-
 import re
 import time
 import urllib.request

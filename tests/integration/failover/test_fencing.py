@@ -1,7 +1,5 @@
 """An old source takes no writes, and a source without its cluster takes them only when an administrator says so."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re
@@ -42,7 +40,7 @@ def test_fenced_source_becomes_read_only_and_stops_events_after_hang(begin, rele
     def is_fenced():
         try:
             return source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")]
-        except (pymysql.MySQLError, OSError):  # fencing kills every session, also this one
+        except pymysql.MySQLError, OSError:  # fencing kills every session, also this one
             return False
 
     wait_until(is_fenced, 60, "it to be fenced")

@@ -1,7 +1,5 @@
 """A server that has replicated with a table filter is refused wherever all rows are needed, until it is rebuilt."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

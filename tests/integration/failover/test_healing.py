@@ -1,7 +1,5 @@
 """Former sources come back without a command, as ``source.failover.rejoin`` allows."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Kingbus avoids MySQL's deadlocks in INSTALL PLUGIN, and its polls still notice every change of the access mode."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The cluster's leader changes while waiting commits keep new sessions from the source."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 import pytest

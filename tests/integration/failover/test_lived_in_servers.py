@@ -1,7 +1,5 @@
 """Ordinary work of a DBA, or of a transaction manager, after which a promotion could lose data."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

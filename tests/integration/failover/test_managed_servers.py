@@ -1,7 +1,5 @@
 """Administering single servers with unusual configurations, without a cluster."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

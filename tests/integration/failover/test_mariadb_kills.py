@@ -1,7 +1,5 @@
 """A fence never makes MariaDB report success for a commit that waits for an acknowledgement."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 

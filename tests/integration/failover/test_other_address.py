@@ -1,7 +1,5 @@
 """A server at a second IP address of the source's name counts only if it is the same one, with its history."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from support.failover.testbed import MARIADB

@@ -1,7 +1,5 @@
 """Sources that do not die cleanly: they hang, fill up, restart, are cut off, or give their address to another."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The DBA's settings outlast set-up, a restart, a failover, a rejoin and turning failover off."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The placement of real nodes and servers: observed, reported through a follower, and stated in the configuration."""
 
-from __future__ import annotations
-
 from integration.failover.reloading import reload, write
 from support.commands import kingbus
 from support.failover.testbed import MARIADB, send_command

@@ -1,7 +1,5 @@
 """The leader purges the servers' own binlogs, as ``source.failover.purge_binlogs`` asks."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Short forms of ``make failover``, with and without ``--random``."""
 
-from __future__ import annotations
-
 import pytest
 from stress.drawn.run import RandomRun
 from stress.rows.run import RowsRun

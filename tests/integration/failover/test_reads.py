@@ -1,7 +1,5 @@
 """HAProxy's port for reads, between real nodes and servers, under a writer and a reader."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import closing, contextmanager
@@ -41,7 +39,7 @@ class Reader:
             with client, client.cursor() as cursor:
                 cursor.execute("SELECT @@port")
                 self.reached.append(cursor.fetchone()[0])
-        except (pymysql.MySQLError, OSError):
+        except pymysql.MySQLError, OSError:
             self.reached.append(None)
 
     def wait_for(self, *servers):

@@ -1,7 +1,5 @@
 """``kingbus source rejoin --rebuild``, and the servers that ``--rewind`` leaves to it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

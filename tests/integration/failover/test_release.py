@@ -1,7 +1,5 @@
 """A cluster that is deleted releases its source, and returns unprotected. `e2e` has the deletion on Kubernetes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Running nodes follow their changed configuration files, under writes and without a restart."""
 
-from __future__ import annotations
-
 import pytest
 from integration.failover.reloading import reload, write
 from support.commands import kingbus

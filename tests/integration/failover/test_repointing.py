@@ -1,7 +1,5 @@
 """Kingbus keeps a server's replication settings, and repoints a candidate that has lost its node."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial

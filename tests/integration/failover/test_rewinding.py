@@ -1,7 +1,5 @@
 """``kingbus source rejoin --rewind``. The tests of what can be undone, and how, are in ``integration/rewind``."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import stat

@@ -3,13 +3,10 @@
 The simulator counts how often a promotion does each: see ``tests/simulation/failover/test_round_trips.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 from unittest import mock
 
 import pytest
@@ -25,12 +22,10 @@ from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_re
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
-T = TypeVar("T")
-
 CLUSTER = ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001")
 
 
-def count_commands(action: Callable[[], T]) -> tuple[T, int]:
+def count_commands[T](action: Callable[[], T]) -> tuple[T, int]:
     """Return the action's result, and how many commands it has sent. Each waits for its answer."""
     send = Connection._execute_command  # type: ignore[attr-defined]
     with mock.patch.object(Connection, "_execute_command", autospec=True, side_effect=send) as sent:

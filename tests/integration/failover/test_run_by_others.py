@@ -1,7 +1,5 @@
 """With ``source.failover``, a node reads a member of a group or a provider's server, but refuses to manage it."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import kingbus
 from support.servers.groups import GROUP_REPLICATION_PLUGIN, GaleraCluster, ReplicationGroup

@@ -1,7 +1,5 @@
 """``kingbus candidates verify``, and the backups' schedule that runs it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulator's model of a server behaves as real servers do: the same steps give the same results on both."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """The manual's recipes for the upgrade script of Debian's mysql-server, and for probes of a fenced server."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The replicas' password is changed on the nodes only, as by editing a Secret."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 from support.commands import kingbus

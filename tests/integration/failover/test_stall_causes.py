@@ -3,8 +3,6 @@
 The servers have a small buffer pool and no performance_schema, and the account has only PROCESS beyond replication.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 

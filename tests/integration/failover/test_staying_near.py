@@ -1,7 +1,5 @@
 """A failover prefers the old source's zone, and the leader moves to the zone of each new source."""
 
-from __future__ import annotations
-
 import pytest
 from integration.failover.reloading import reload, write
 from support.failover.testbed import MYSQL, CommandRefused, send_command

@@ -1,7 +1,5 @@
 """Workers that may have changed rows leave a doubt, the leader ends its own setting, and the advice works."""
 
-from __future__ import annotations
-
 import random
 import re
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The fixture that starts a source and a node with filtered users."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 import pytest

@@ -1,7 +1,5 @@
 """A replica accepts the heartbeat that follows events which are longer than the stored ones."""
 
-from __future__ import annotations
-
 from support.filters.model import Table
 
 from kingbus_node.demo.servers.replication import wait_caught_up

@@ -1,7 +1,5 @@
 """Patterns follow the source's lower_case_table_names, and can name tables that have dots and backticks."""
 
-from __future__ import annotations
-
 import pytest
 from support.filters.markers import marker
 from support.filters.model import Table, quoted

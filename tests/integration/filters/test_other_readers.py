@@ -1,7 +1,5 @@
 """mysqlbinlog and SHOW BINLOG EVENTS give a filtered user only its tables, also from files that are only archived."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

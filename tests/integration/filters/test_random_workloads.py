@@ -1,7 +1,5 @@
 """Real replicas with random filters follow a seeded workload, while their connections are cut at random events."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

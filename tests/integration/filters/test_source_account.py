@@ -1,7 +1,5 @@
 """A filtered user gets queries through `query_as` only if its account cannot read the binlog at the source."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """What ends a filtered dump: a transaction that cannot be filtered, a changed filter, a replica that counts bytes."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """A dump stops where the binlog does not show that a change has reached an allowed table."""
 
-from __future__ import annotations
-
 import pytest
 from support.jobs.archives import last_gtid
 from support.servers.switching import replica_keyword

@@ -1,7 +1,5 @@
 """A change of an account's password on a source and its replica, for each way in which servers store passwords."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """`kingbus passwords` on three nodes with failover, under writes and constant new logins."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The advice of ``kingbus source prepare`` on accounts, the binlog's format and the shutdown hook."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

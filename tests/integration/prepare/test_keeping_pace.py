@@ -1,7 +1,5 @@
 """The commands that set up parallel apply on a running cluster, and `failover off`, which takes it back."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The DBA's commands as ``kubectl kingbus``, on real servers and a real node that only a fake kubectl can reach."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The instructions with which ``kingbus candidates retire`` ends."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

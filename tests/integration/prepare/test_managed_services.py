@@ -1,7 +1,5 @@
 """``kingbus source prepare`` with the administrator's account of a managed service, imitated on stock servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

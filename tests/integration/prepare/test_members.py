@@ -1,7 +1,5 @@
 """``kingbus source prepare`` gives the nodes an account and a key for each server that another system may promote."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``kingbus source prepare`` leaves alone what is not the cluster's, and prints all that a restart needs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

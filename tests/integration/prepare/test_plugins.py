@@ -1,7 +1,5 @@
 """Installing a plugin neither hangs a MySQL server nor loses one of its persisted settings."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import ExitStack, closing

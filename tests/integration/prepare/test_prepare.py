@@ -1,7 +1,5 @@
 """``kingbus source prepare`` on real servers. integration/docs/test_failover_manual.py goes on to a cluster."""
 
-from __future__ import annotations
-
 import contextvars
 import hashlib
 import json

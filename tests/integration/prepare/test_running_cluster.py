@@ -1,7 +1,5 @@
 """GTIDs and ``kingbus candidates`` under a running cluster, with replicas and writes."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -1,7 +1,5 @@
 """``kingbus source prepare --standby-of``, before any node runs."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from pathlib import Path

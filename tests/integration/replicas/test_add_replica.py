@@ -1,7 +1,5 @@
 """``kingbus replicas add`` on real servers: it ends with a replica that has exactly the source's data, or an error."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """``kingbus replicas add`` with interruptions, errors, bad donors and a cluster that loses a node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Copies of an older MySQL: 5.7 needs a 5.7 server, and a later series needs an upgrade of its system tables."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

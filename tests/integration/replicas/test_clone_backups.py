@@ -1,7 +1,5 @@
 """``kingbus replicas add`` from a clone backup."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

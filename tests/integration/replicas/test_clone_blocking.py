@@ -1,7 +1,5 @@
 """A clone from server to server gives way to the donor's DDL."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

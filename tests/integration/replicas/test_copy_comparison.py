@@ -1,7 +1,5 @@
 """A filled server is compared with its original, and keeps what belongs to the server and not to the data."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import closing

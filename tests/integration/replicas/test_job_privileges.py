@@ -1,7 +1,5 @@
 """Each job asks for the privileges that it needs, and a refusal ends with a GRANT that is enough."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from pathlib import Path

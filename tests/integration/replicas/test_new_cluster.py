@@ -1,7 +1,5 @@
 """A script runs its next command before a new cluster has read anything from the source."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest import mock
 

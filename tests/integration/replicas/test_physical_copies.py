@@ -1,7 +1,5 @@
 """A server that was started on a copy of another's files is attached and compared, and never loses its data."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

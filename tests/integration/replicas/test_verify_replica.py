@@ -1,7 +1,5 @@
 """``kingbus replicas verify`` on real servers under writes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

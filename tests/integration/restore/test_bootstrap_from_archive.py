@@ -1,7 +1,5 @@
 """After all disks are lost, a new cluster bootstraps from the archive, and the replicas resume."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -83,7 +81,7 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
         run_cli(line, cluster.nodes)
 
     wait_until(
-        lambda: all(map(is_retrying, replicas, cluster.nodes)),
+        lambda: all(map(is_retrying, replicas, cluster.nodes, strict=False)),
         90,
         "the replicas to be put off, while the source is away",
     )

@@ -1,7 +1,5 @@
 """An interrupted load keeps the tables that equal the backup's fingerprints, and loads all else."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The init container of backups and restores copies client programs that then need no library of their new image."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

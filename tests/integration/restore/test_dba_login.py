@@ -1,7 +1,5 @@
 """The DBA's option file gives our own connection and the servers' client programs the same login and TLS checks."""
 
-from __future__ import annotations
-
 import getpass
 import re
 import subprocess

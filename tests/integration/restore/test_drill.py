@@ -1,7 +1,5 @@
 """The script of deploy/restore/drill.yaml, outside Kubernetes, on a server with the manifest's options."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

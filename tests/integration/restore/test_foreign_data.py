@@ -1,7 +1,5 @@
 """A command that loads a server again deletes only what Kingbus has put there."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

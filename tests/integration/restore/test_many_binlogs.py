@@ -1,7 +1,5 @@
 """A replay whose backup is many binlog files from both ends of the archive."""
 
-from __future__ import annotations
-
 import pytest
 from support.jobs.restoring_into import ArchivedSource, user_tables
 from support.testbeds.chain import NO_GTIDS

@@ -1,7 +1,5 @@
 """An object that cannot simply be created again is copied exactly, or is named while the rest is restored."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from unittest import mock

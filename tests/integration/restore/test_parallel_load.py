@@ -1,7 +1,5 @@
 """A load over several connections gives what the server's client alone gives, and ends when it is told to."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 from types import SimpleNamespace

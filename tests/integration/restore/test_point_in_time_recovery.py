@@ -3,8 +3,6 @@
 A restore that would silently produce wrong data is refused.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 import shutil

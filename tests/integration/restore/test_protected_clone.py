@@ -1,7 +1,5 @@
 """``kingbus restore --into`` from the clone of a source that has semi-sync and failover."""
 
-from __future__ import annotations
-
 import json
 
 from integration.restore.total_loss import INSERT, ROWS, SHOP, name, start_like_the_example, wait_verdict

@@ -1,7 +1,5 @@
 """One seed of `make copies` on each release."""
 
-from __future__ import annotations
-
 import pytest
 from stress.copies import Copies
 

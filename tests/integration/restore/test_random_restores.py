@@ -1,7 +1,5 @@
 """A few rounds of `make restores`."""
 
-from __future__ import annotations
-
 import pytest
 from stress.restores import Restores
 from support.object_stores.object_store import ObjectStore

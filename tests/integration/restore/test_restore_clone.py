@@ -1,7 +1,5 @@
 """``kingbus restore --into`` from clone backups, on servers that something other than mysqld's supervisor restarts."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from contextlib import contextmanager, suppress

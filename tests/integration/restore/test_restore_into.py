@@ -1,7 +1,5 @@
 """``kingbus restore --into`` on real servers: it ends with exactly the source's data, or with an error."""
 
-from __future__ import annotations
-
 import gzip
 import signal
 import subprocess

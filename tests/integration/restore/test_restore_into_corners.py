@@ -1,7 +1,5 @@
 """``kingbus restore --into`` with other accounts, XA, a replica's backup, cold copies and MariaDB's domains."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """The script of ``kingbus restore --sql`` sets a server right or refuses it, and ends if replication stops."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """``kingbus restore --into --table`` on real servers: the chosen tables are as on the source, and alone."""
 
-from __future__ import annotations
-
 import json
 from unittest import mock
 

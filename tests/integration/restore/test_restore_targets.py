@@ -1,7 +1,5 @@
 """Restore targets on real servers, where the source is a lagging replica, imports a dump or has a wrong clock."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The checks before a restore's load, and what a restored server may be used for."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import KINGBUS, run
 from support.errors import refused

@@ -1,7 +1,5 @@
 """MariaDB servers with the cluster's GTIDs are told apart by their transactions."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

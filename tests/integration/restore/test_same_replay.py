@@ -1,7 +1,5 @@
 """A replay gives the source's data, or says where it cannot: time zones, filters, partial dumps and --skip-gtid."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import closing

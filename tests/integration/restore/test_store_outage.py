@@ -2,8 +2,6 @@
 objects stop them before they change a server.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

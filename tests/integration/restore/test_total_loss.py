@@ -1,7 +1,5 @@
 """Every server and node is lost, and the same configuration starts again beside the old archive."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import contextmanager, nullcontext

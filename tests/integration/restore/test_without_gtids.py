@@ -1,7 +1,5 @@
 """Backups, restores and new replicas of a MySQL source with gtid_mode = OFF. A table without a key shows a repeat."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Starts nodes and servers again after they have lost their disks."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Sequence

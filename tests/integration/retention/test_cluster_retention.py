@@ -1,7 +1,5 @@
 """Retention in a cluster: the leader decides, all nodes purge alike, and what any node's replicas need is kept."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A purge removes the same files and GTIDs as on a real server, and replicas get the same errors."""
 
-from __future__ import annotations
-
 import json
 
 import pymysql

@@ -1,7 +1,5 @@
 """Undo transactions on a real server, or refuse to. A refusal leaves the tables as they are."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 

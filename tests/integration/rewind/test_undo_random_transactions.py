@@ -3,8 +3,6 @@
 KINGBUS_UNDO_SEEDS=0:500 tries more seeds. Each seed starts from rows of its own, so it can be run by itself.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from random import Random

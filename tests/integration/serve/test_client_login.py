@@ -1,7 +1,5 @@
 """MySQL and MariaDB clients and replicas, and python-mysql-replication, log in with each plugin and TLS mode."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A client sees the same at a node as at its source: a short `make differential`."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

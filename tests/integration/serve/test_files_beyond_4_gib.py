@@ -5,8 +5,6 @@ A server rotates only between transactions, so a 3.6 GiB transaction in a nearly
 rows go to a BLACKHOLE table, so that only the binlogs are big.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Iterator

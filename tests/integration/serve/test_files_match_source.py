@@ -1,7 +1,5 @@
 """What mysqlbinlog and mariadb-binlog fetch from a node equals what they fetch from its source, for every file."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 

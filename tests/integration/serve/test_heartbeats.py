@@ -1,7 +1,5 @@
 """Heartbeats distinguish idle from dead: a node sends them to idle replicas, and expects them from its source."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -8,8 +8,6 @@ Permitted differences:
 3. After a restart of the source, a tool gets other table ids. The user that makes the requests keeps the source's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 

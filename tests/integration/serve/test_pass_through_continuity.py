@@ -1,7 +1,5 @@
 """When its source goes away, a pass-through session either goes on unharmed, or ends as it would at that server."""
 
-from __future__ import annotations
-
 import select
 import threading
 from concurrent.futures import ThreadPoolExecutor

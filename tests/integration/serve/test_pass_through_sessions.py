@@ -1,7 +1,5 @@
 """Seeded random sessions get the same responses through a node as at the source, except for the node's own values."""
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

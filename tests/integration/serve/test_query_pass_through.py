@@ -1,7 +1,5 @@
 """A user with `query_as` gets the source's data and the node's binlog over one connection."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor

@@ -7,8 +7,6 @@ Requests are generated from a seed (`support.clients.dump_requests`). Permitted 
    requests are left out.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A replica ahead of a node gets a fatal error only if it is also ahead of the source. Otherwise it retries."""
 
-from __future__ import annotations
-
 import re
 import urllib.request
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Replicas that use file and position, and so count the bytes they receive, survive source switches."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

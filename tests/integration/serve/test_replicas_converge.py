@@ -1,7 +1,5 @@
 """Source -> node -> replica, in both flavours: the replica converges for any workload, whenever it connects."""
 
-from __future__ import annotations
-
 import pytest
 from support.manual.compatibility import Reads
 from support.nodes.usage import peak_memory

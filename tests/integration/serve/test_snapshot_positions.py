@@ -1,7 +1,5 @@
 """A position that a pass-through session gets leads to the transaction after its snapshot, or to an error."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pymysql

@@ -1,7 +1,5 @@
 """Nodes answer with the source's system variables, and follow their changes."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from types import SimpleNamespace

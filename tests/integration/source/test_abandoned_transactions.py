@@ -1,7 +1,5 @@
 """After a forced switch on MySQL, copies of the new source lack GTIDs that the log has, and must never apply them."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import KINGBUS, run
 from support.jobs.archives import wait_archived

@@ -1,7 +1,5 @@
 """Options of the source connection: compression, TLS and authentication."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

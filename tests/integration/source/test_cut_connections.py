@@ -1,7 +1,5 @@
 """The source connection, or a replica's connection to the node, is cut repeatedly at random bytes."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Text that a user wrote never moves a transaction boundary. A real replica of the same source is the control."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import product
 

@@ -1,7 +1,5 @@
 """A cluster replicates from another cluster, and needs no command when that one changes its leader or its source."""
 
-from __future__ import annotations
-
 import pytest
 from support.nodes.processes import NodeProcess
 from support.servers.switching import promote, restart_receiver

@@ -1,7 +1,5 @@
 """The cluster follows a real replication group or Galera cluster while the member that it reads is killed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """When a member of a real group may continue the log, and when it must not."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A source restored from a backup reuses the GTIDs of the transactions that it lost. The log holds each GTID once."""
 
-from __future__ import annotations
-
 import re
 
 from support.commands import kingbus

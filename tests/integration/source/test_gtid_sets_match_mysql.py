@@ -1,7 +1,5 @@
 """GTID set operations and parsing give the same results as a real MySQL server."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

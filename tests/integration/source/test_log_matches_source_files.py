@@ -4,8 +4,6 @@ The source reader and the log run in the test process. The log is compared with 
 the binlog-in-use flag.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Logging in to MariaDB with ed25519 and PARSEC accounts."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Another system promotes a replica that has received less than the cluster. Status's commands are run as printed."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The source's address moves to another server, or its server is demoted, while the dump stays connected."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """MySQL 5.7 as a source and as a replica."""
 
-from __future__ import annotations
-
 import pytest
 from support.manual.compatibility import name_of
 from support.servers.semi_sync import NEVER, variable, wait_for_node

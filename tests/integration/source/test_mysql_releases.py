@@ -1,7 +1,5 @@
 """Each MySQL release as source and as replica, and upgrades from one to the next."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

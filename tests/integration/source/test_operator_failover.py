@@ -1,7 +1,5 @@
 """Another system promotes the servers, under writes. Kingbus follows it, and does not weaken its semi-sync."""
 
-from __future__ import annotations
-
 import pytest
 from support.servers.operators import MariadbOperator, Moco
 

@@ -1,7 +1,5 @@
 """Kingbus does not acknowledge commits in place of the semi-sync replicas that another system's failover relies on."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Aurora logs events of its own, of types 100 and 101, and marks them as ignorable. Here a stock binlog gets some."""
 
-from __future__ import annotations
-
 import json
 
 from clients.recipes import set_user

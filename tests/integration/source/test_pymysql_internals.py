@@ -4,8 +4,6 @@ A lost override fails silently, and one of them keeps the password from unverifi
 change its version in pyproject.toml, run `make lock`, and run these tests with those in `tests/security`.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Unusable sources and unservable requests get a clear refusal, and replication resumes once the cause is fixed."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import kingbus
 from support.manual.compatibility import Reads

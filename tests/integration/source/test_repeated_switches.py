@@ -1,7 +1,5 @@
 """The short form of `make switches`, with the clients that need no build."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Clusters can replicate from each other in a chain. A switch that creates a cycle is refused: it has no source."""
 
-from __future__ import annotations
-
 import threading
 import urllib.error
 

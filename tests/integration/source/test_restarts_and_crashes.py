@@ -4,8 +4,6 @@ The node's executed set and binlog files must equal the source's. The replica, w
 one that does not match its rows, must converge.
 """
 
-from __future__ import annotations
-
 import pytest
 from support.testbeds.chain import Chain
 from support.testbeds.compare_files import assert_files_equal

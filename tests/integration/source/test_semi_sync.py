@@ -1,7 +1,5 @@
 """With semi-sync on, a commit returns to the source's client only when the node has the transaction on disk."""
 
-from __future__ import annotations
-
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor

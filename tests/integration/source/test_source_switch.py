@@ -3,8 +3,6 @@
 The cluster replicates from it only if it has every transaction in the log. Replicas are not affected.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import socket

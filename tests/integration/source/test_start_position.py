@@ -1,7 +1,5 @@
 """`source.start`: at the source's oldest file, at its current position, or after a GTID set."""
 
-from __future__ import annotations
-
 import pytest
 from support.manual.compatibility import Reads
 from support.testbeds.chain import SOURCE, Chain

@@ -1,7 +1,5 @@
 """Both parsers find the changes that a real MariaDB has logged as statements, and take nothing else for one."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

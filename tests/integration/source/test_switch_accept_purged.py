@@ -1,7 +1,5 @@
 """With --accept-purged, a new source may have purged what the log never had. No reader silently crosses that gap."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

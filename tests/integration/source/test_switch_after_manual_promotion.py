@@ -3,8 +3,6 @@
 A refusal says what is wrong, and following its advice fixes it. No replica gets a row twice or silently misses one.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """A new MariaDB source lacks a GTID domain: either it has missed transactions, or the domain was deleted."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import kingbus
 from support.servers.backups import backup, from_backup

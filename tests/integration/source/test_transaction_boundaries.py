@@ -1,7 +1,5 @@
 """The transactions parsed from a server's binlogs are exactly those that the server reports as executed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A forced switch to the wrong server can be undone with one command, which resets the log."""
 
-from __future__ import annotations
-
 import urllib.error
 
 import pytest

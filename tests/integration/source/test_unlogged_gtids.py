@@ -1,7 +1,5 @@
 """GTID state changes that appear in no binlog affect what a source sends to replicas. A node behaves the same way."""
 
-from __future__ import annotations
-
 import struct
 
 from support.clients.raw import Dump, dump, file_command, gtid_command

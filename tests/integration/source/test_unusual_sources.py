@@ -1,7 +1,5 @@
 """Sources that are set up in ways that binlog servers stumble over, and chains longer than one node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Once two commits wait, MariaDB blocks the statements that list or show its binlogs.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager
 

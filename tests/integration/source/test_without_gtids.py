@@ -1,7 +1,5 @@
 """A MySQL source without GTIDs is followed by file and position, and only while its history is the log's."""
 
-from __future__ import annotations
-
 import pytest
 from support.commands import kingbus
 from support.nodes.status import wait_source_refused

@@ -1,7 +1,5 @@
 """Filling the servers of a standby cluster from a source that belongs to someone else, and comparing them with it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

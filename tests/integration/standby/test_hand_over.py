@@ -1,7 +1,5 @@
 """Two clusters that change roles."""
 
-from __future__ import annotations
-
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.standby import Site, application_port, standby_section, wait_for_commits

@@ -1,7 +1,5 @@
 """The return of a cluster whose standby has taken over without it."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import dataclass

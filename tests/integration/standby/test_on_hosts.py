@@ -1,7 +1,5 @@
 """Move a running database to a new cluster on hosts, with the commands that a user types."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A standby of a plain server: what it leaves alone, when it refuses to take over, and what it reports afterwards."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

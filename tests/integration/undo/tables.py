@@ -1,7 +1,5 @@
 """Statements that create and change the tables on which tests undo mistakes."""
 
-from __future__ import annotations
-
 GENERATED = (
     "CREATE TABLE t (id INT PRIMARY KEY, n INT, m INT, g INT AS (n * m) STORED, v INT AS (g + 1), KEY (g), KEY (v)); "
     "INSERT INTO t (id, n, m) VALUES (1, 1, 1), (2, 2, 2)"

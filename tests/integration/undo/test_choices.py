@@ -1,7 +1,5 @@
 """``kingbus binlogs undo`` of chosen columns, kinds and times, and ``kingbus binlogs search --column``."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``kingbus binlogs undo --spare`` after DROP and TRUNCATE: what returns to the source, and when."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``kingbus binlogs undo`` after ALTER TABLE, compared with a twin table that had the migration but not the mistake."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """``kingbus binlogs undo`` of mistakes that the node has purged, and that only its archive has."""
 
-from __future__ import annotations
-
 import shutil
 import time
 

@@ -1,7 +1,5 @@
 """One seed of `make undos` on each flavour, and more seeds on the other releases."""
 
-from __future__ import annotations
-
 import pytest
 from stress.undo_application import APPENDING, HARMLESS, PLAIN, Accident
 from stress.undo_twins import Scenario, Twins

@@ -1,7 +1,5 @@
 """``kingbus binlogs undo --spare`` on real servers: the source ends with the rows of a twin that had no mistake."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

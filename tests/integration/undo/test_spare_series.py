@@ -1,7 +1,5 @@
 """``binlogs undo --spare`` compares the tables only once for many transactions with cascades."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from unittest import mock
 

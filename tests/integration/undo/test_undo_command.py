@@ -1,7 +1,5 @@
 """``kingbus binlogs undo`` on real sources: what it undoes, what is a conflict, and what it refuses."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

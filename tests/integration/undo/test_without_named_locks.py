@@ -1,7 +1,5 @@
 """Commands on a server that refuses GET_LOCK, as Percona XtraDB Cluster does in strict mode."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The account of `query_as` reads no more than its filter allows, and no replica stops at its statements."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pymysql

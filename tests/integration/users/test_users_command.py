@@ -1,7 +1,5 @@
 """`kingbus users` on running clusters, as the manual prints it and as administrators repeat and mistype it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from contextlib import closing

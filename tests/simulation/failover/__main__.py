@@ -1,7 +1,5 @@
 """Run the failover simulator for many seeds. A failing seed prints its history."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -1,7 +1,5 @@
 """What must hold at every step. The checks use the true state of the servers, which the product cannot see."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kingbus_node.dbserver.init_connect import FENCED_SQL

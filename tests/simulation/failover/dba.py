@@ -1,7 +1,5 @@
 """The DBA: runs commands on the leader, and after the faults follows the advice of status."""
 
-from __future__ import annotations
-
 import re
 
 from kingbus_node.dbserver.errors import ServerError

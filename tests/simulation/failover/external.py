@@ -1,7 +1,5 @@
 """Scripted worlds with a source that belongs to someone else: a plain server, or another cluster."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The faults and commands from which a seed draws. Each runs in a thread of its own, and ends by itself."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 from kingbus_node.cluster.filtered_replicas import find_doubt

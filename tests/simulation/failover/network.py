@@ -1,7 +1,5 @@
 """The connections from the nodes to the servers, on which a statement can arrive late or lose its answer."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from functools import partial

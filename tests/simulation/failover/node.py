@@ -1,7 +1,5 @@
 """A node: the product's `FailoverController` and `Healer`, with stand-ins for `Cluster`, `Log` and `Connections`."""
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A model of Raft: one committed log, and leaders that learn late that they have been replaced."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.raft.errors import DeadlineError, NotLeaderError, OutcomeUnknownError

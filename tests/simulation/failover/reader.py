@@ -1,7 +1,5 @@
 """A model of the source reader: it copies the named source's binlog to the log, and acknowledges what is committed."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from dataclasses import replace

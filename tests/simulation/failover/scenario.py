@@ -1,7 +1,5 @@
 """One seed: a protected source, a few faults that overlap, and the return of writes."""
 
-from __future__ import annotations
-
 import logging
 import re
 import traceback

@@ -1,7 +1,5 @@
 """Virtual time, and threads that take turns in an order that depends only on the seed."""
 
-from __future__ import annotations
-
 import heapq
 from concurrent.futures import Future
 from contextlib import contextmanager

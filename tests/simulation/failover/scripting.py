@@ -1,7 +1,5 @@
 """Runs a test as a thread of the simulator, under all of its checks. It begins once db1 is a protected source."""
 
-from __future__ import annotations
-
 import inspect
 from contextlib import nullcontext
 from functools import partial, wraps

@@ -1,7 +1,5 @@
 """A model of a MySQL or MariaDB server. tests/integration/failover/test_server_model.py compares it with real ones."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import count

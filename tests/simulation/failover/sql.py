@@ -3,8 +3,6 @@
 A statement that is not known here fails the run.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Orders of events that are too rare for CI's seeds. Each must pass the checks, and end with writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A refused command changes nothing, and a repeated one does no harm."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

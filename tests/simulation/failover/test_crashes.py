@@ -1,7 +1,5 @@
 """How long the leader waits for a source that has crashed, shuts down or hangs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.failover.estimate import failover_seconds

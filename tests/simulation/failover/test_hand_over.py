@@ -1,7 +1,5 @@
 """A cluster hands over only to a successor that can go on from its log, and discards nothing without consent."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

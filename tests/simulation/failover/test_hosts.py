@@ -1,7 +1,5 @@
 """How long the leader waits for a source whose host sends no packet."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.store.metadata import Metadata, Probation

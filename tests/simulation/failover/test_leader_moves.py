@@ -1,7 +1,5 @@
 """The leadership follows the source to its zone, and does not flap. db1 and node1 are east, db2 and node2 are west."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

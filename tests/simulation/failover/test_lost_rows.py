@@ -1,7 +1,5 @@
 """A server whose rows may differ from the log's gets neither writes nor reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.cluster.filtered_replicas import find_doubt

@@ -1,7 +1,5 @@
 """On MariaDB, an account with all privileges passes the fence of a former source. Semi-sync must hold its commits."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from kingbus_node.dbserver.managed.mariadb import MariadbServer

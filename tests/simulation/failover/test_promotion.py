@@ -1,7 +1,5 @@
 """Each step of a promotion checks what may have changed since the step before."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The leader lets the source commit alone only after the log has ended its protection."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from kingbus_node.failover.release import release_source

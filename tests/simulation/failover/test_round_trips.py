@@ -3,8 +3,6 @@
 The model counts a login or a poll as one request: see ``tests/integration/failover/test_round_trips.py`` for those.
 """
 
-from __future__ import annotations
-
 from kingbus_node.failover.steps import Stage
 
 from .scripting import BOTH, simulated

@@ -1,7 +1,5 @@
 """Each rule of `failover.controller` has a case that violates a check only without it. So the checks can fail."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from random import Random
 from unittest.mock import patch

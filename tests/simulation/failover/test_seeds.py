@@ -1,7 +1,5 @@
 """No seed violates a check, and a seed repeats exactly."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

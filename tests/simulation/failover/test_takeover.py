@@ -1,7 +1,5 @@
 """A standby takes over only once its source has ended its writes, and the log has them all."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The leader's work between promotions: polling, looking for a silent source, and repointing replicas."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock, patch
 

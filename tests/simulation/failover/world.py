@@ -1,7 +1,5 @@
 """The servers, three nodes and an application, with a history of what happens to them."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 
 from kingbus_node.config.schema import Config

@@ -1,7 +1,5 @@
 """Remove each guard of kingbus_node.failover in turn, and list those without which no test or seed fails."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import importlib

@@ -9,8 +9,6 @@ A guard is one of these:
 Without the guard, its condition never holds, or its call is left out.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The tool finds the guards of a small module, and tells which of them its trials notice."""
 
-from __future__ import annotations
-
 import pytest
 
 from .syntax import Switches

@@ -1,7 +1,5 @@
 """Looks for a test or a seed that fails without a guard. Only one that triggers the guard can, so only those run."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

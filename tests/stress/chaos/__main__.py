@@ -6,8 +6,6 @@ recovers. Then the clients' commit results are compared with a replica's rows, a
 node's binlog files with the source's, byte for byte.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

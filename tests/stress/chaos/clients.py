@@ -1,7 +1,5 @@
 """Clients that write to the source and record each result, and a monitor that records arrivals at a replica."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

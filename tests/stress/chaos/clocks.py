@@ -1,7 +1,5 @@
 """Clock faults that affect one node, not the machine."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Disk faults: loss, corruption, and system calls that strace(1) delays or makes fail."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess
@@ -59,6 +57,6 @@ def injected(node: NodeProcess, inject: str, calls: str) -> Iterator[None]:
 def _is_traced(pid: int) -> bool:
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True  # it has exited, perhaps at the first injected error
     return "TracerPid:\t0" not in lines

@@ -3,8 +3,6 @@
 Targets are chosen while the cluster is healthy, so that two concurrent faults do not wait for each other.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -3,8 +3,6 @@
 Both sides are plain values, so the comparison can be tested without a database.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reports of chaos runs: JSON, a Markdown table, and the figures of docs/contributing/fault-tests.md."""
 
-from __future__ import annotations
-
 import json
 import statistics
 from collections import Counter

@@ -1,7 +1,5 @@
 """Choose the faults of each round, run the round, and check its result."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator, Sequence

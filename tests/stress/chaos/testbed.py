@@ -5,8 +5,6 @@ through a proxy that can cut connections. When run as root, the nodes are in net
 partitioned from each other while the source and the replica still reach them.
 """
 
-from __future__ import annotations
-
 import random
 import urllib.request
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Example: ``make differential MINUTES=30 ARGS="--seed 7 --flavor mariadb --only logins,heartbeats"``.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

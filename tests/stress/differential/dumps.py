@@ -21,8 +21,6 @@ same errors. Files begun after the switch are again equal, under the node's own 
 7. After a switch, the time in a file's FORMAT_DESCRIPTION may be raised, so that it does not go back.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A proxy to a source that holds a dump back wherever a log can end, until it is released."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import deque

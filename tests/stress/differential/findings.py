@@ -1,7 +1,5 @@
 """The result of one part of the differential run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 _SHOWN = 20

@@ -11,8 +11,6 @@ heartbeat, as a replica and as another client.
   That ends with the switch, after which the node has its own file names.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

@@ -9,8 +9,6 @@ The one permitted difference: if only the source has ended a pass-through sessio
 have kept its variables, and cannot have had a transaction or a lock.
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -13,8 +13,6 @@ source does. Permitted differences:
    first response, as MySQL does. Such a client is therefore drawn only with a response for mysql_native_password.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """One round, and the checks that hold whatever was drawn. They read the data from the servers, not through Kingbus."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing, suppress
 from random import Random
 from typing import NamedTuple

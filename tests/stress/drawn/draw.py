@@ -1,7 +1,5 @@
 """What a seed draws, and which combinations are left out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The faults and planned changes that a seed can draw. Each is a context, at whose end all processes run again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 Like other work, each is a context in which the fault happens, and leaves receipts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The run of ``--random``: its draws, the start of its clusters, and its summary."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

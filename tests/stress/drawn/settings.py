@@ -1,7 +1,5 @@
 """The settings that a seed can draw, and the start of a test bed that has them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

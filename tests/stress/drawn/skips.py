@@ -1,7 +1,5 @@
 """Stops a candidate's applier with one of many errors, and skips the transaction as the usual recipes say."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext

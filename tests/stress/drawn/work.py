@@ -4,8 +4,6 @@ Work checks nothing. For each success that a client has seen, it leaves a receip
 later source.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 import uuid

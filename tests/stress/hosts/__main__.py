@@ -4,8 +4,6 @@ With ``--sites``, follow "Survive the loss of a site" on eight hosts in three si
 lose sites and the links between them. It needs root. Example: ``--rounds 20 --seed 7 --flavor mariadb``.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -1,7 +1,5 @@
 """MySQL or MariaDB as a systemd service on a test host, as it is before Kingbus comes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The faults in one site. Each returns once the application writes again; the run then ends cuts and boots hosts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor

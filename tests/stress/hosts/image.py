@@ -1,7 +1,5 @@
 """Builds the hosts' root file system: a cached Debian, and a layer with this checkout's Kingbus."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import sys
@@ -10,15 +8,16 @@ from pathlib import Path
 from support.commands import run
 from support.paths import ROOT
 from support.testbeds.long_runs import Report
+from support.tools import conda_python
 
 from kingbus_node.demo.servers.packages import MIRROR_VARIABLE, system_mirrors
 from kingbus_node.demo.servers.releases import cache_directory, locked
 
-_SUITE, _PYTHON = "bookworm", "3.11"
-_PACKAGES = "systemd-sysv,dbus,iproute2,procps,openssh-server,python3-venv,haproxy,curl"
+_SUITE = "bookworm"
+_PACKAGES = "systemd-sysv,dbus,iproute2,procps,openssh-server,ca-certificates,haproxy,curl"
 _REQUIREMENTS = ROOT / "requirements/node.txt"
 _PIP = (sys.executable, "-m", "pip", "--quiet")
-_SHELL = ("env", "-i", "PATH=/usr/bin:/usr/sbin", "sh", "-ec")
+_SHELL = ("env", "-i", "PATH=/usr/local/bin:/usr/bin:/usr/sbin", "sh", "-ec")
 
 # MariaDB is only downloaded. A host installs it later, so that the package's scripts meet a running systemd.
 _CUSTOMISE = """
@@ -45,7 +44,8 @@ sed 's/^/* /' /etc/ssh/ssh_host_ed25519_key.pub > known_hosts
 
 def debian_image(log: Report) -> Path:
     """Return a Debian with the node's locked dependencies. Build it unless the cache has it."""
-    recipe = hashlib.sha256((_SUITE + _PACKAGES + _CUSTOMISE + _REQUIREMENTS.read_text()).encode()).hexdigest()
+    parts = (_SUITE, conda_python.VERSION, _PACKAGES, _CUSTOMISE, _REQUIREMENTS.read_text())
+    recipe = hashlib.sha256("".join(parts).encode()).hexdigest()
     image = cache_directory().with_name("hosts") / recipe[:12]
     with locked(image.with_suffix(".lock")):
         if not image.exists():
@@ -68,7 +68,8 @@ def _bootstrap(root: Path) -> None:
 
 
 def _customise(root: Path) -> None:
-    wheels = ("--python-version", _PYTHON, "--only-binary", ":all:", "--dest", root / "wheels")
+    conda_python.add_to_image(root)
+    wheels = ("--python-version", conda_python.VERSION, "--only-binary", ":all:", "--dest", root / "wheels")
     run(*_PIP, "download", *wheels, "--require-hashes", "-r", _REQUIREMENTS, timeout=None)
     run("chroot", root, *_SHELL, _CUSTOMISE, timeout=None)
 

@@ -1,7 +1,5 @@
 """Which hosts there are, and in which site each of them stands."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Hosts that boot systemd in containers, and their disks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

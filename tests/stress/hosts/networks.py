@@ -1,7 +1,5 @@
 """The network of each site, and the links between the sites. There is no route out."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """What the application and the monitoring see. All times are those of `time.monotonic`."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import math

@@ -1,7 +1,5 @@
 """One round: the roles at its start, what a fault waits for, and the checks after it."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence

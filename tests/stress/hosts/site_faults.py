@@ -1,7 +1,5 @@
 """The faults of three sites. Each returns once the applications that can reach a source write again."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Mapping

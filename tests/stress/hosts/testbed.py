@@ -1,7 +1,5 @@
 """Hosts with a protected source behind HAProxy, set up as the README and the manual say."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re
@@ -173,7 +171,7 @@ class Testbed:
                 connection.request("GET", path, headers=headers)
                 response = connection.getresponse()
                 return json.load(response) if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
     def _field(self, path: str, name: str) -> str:

@@ -1,7 +1,5 @@
 """Compares all rows and definitions of servers byte by byte. It reads them directly, and not through Kingbus."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from support.random_data.oracle import Aspect, Contents, differences, read_contents

@@ -1,7 +1,5 @@
 """What a seed draws. `work` draws the schema and the statements from the same seed."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

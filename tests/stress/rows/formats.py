@@ -1,7 +1,5 @@
 """Reads the binlog format of a running cluster's servers, and changes it as a careful DBA would."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kingbus_node.binlog.constants import Flavor

@@ -1,7 +1,5 @@
 """The steps of a round: random work, a comparison, a fault under load, status's advice, and another comparison."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -8,8 +8,6 @@ All of it replicates exactly with a serial applier:
 - There are no MEMORY tables, which a restart empties, and no values that a rebuild from a dump changes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Restart and replace the source at random, while clients read from three nodes and from a replica."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

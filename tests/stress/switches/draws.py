@@ -1,7 +1,5 @@
 """Draws the rounds of one cluster from a seed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto
 from random import Random

@@ -1,7 +1,5 @@
 """Runs the model reader as a client, with each way of starting and of introducing itself."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

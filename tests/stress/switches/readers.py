@@ -1,7 +1,5 @@
 """Compares the rows that a client gets from a node with those that the same client gets from a real replica."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs rounds on one cluster: writes, a change of source, new readers before and after it, and the checks."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from contextlib import ExitStack, closing, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Draws a place in the history, and names it for a node and for the replica, whose files and positions differ."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from contextlib import closing

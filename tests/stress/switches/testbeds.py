@@ -1,7 +1,5 @@
 """The servers and three nodes of a run, with failover off or on, and the ways to change their source."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager, nullcontext
 

@@ -1,7 +1,5 @@
 """The tables that the clients read. All have the same columns, so a mix-up of tables raises no error in a client."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from itertools import cycle
 

@@ -1,3 +1,1 @@
 """Binlogs for tests: synthetic events (`make`), and files that real servers wrote (`captured`)."""
-
-from __future__ import annotations

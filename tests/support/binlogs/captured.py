@@ -10,8 +10,6 @@ mariadb-10.11.19-000001 the same kinds of things, several domains and servers, c
 mariadb-10.11.19-000005 a BINLOG_CHECKPOINT between transactions, a procedure
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Builds synthetic events. They end in a CRC32 unless `Maker.checksum` is off."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Wraps events in packets, as the log stores them."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import MAX_PACKET, Buffer
 
 

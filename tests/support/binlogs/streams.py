@@ -1,7 +1,5 @@
 """Hypothesis strategies for event streams whose transaction boundaries are known by construction."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from hypothesis import strategies as st

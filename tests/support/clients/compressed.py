@@ -1,7 +1,5 @@
 """A minimal client of the compressed protocol, which PyMySQL lacks. It can log in, run statements and start a dump."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -1,7 +1,5 @@
 """Clients that log in again and again and the logins that servers and nodes have refused."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import Counter

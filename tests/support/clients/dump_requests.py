@@ -1,7 +1,5 @@
 """Random dump requests: GTID sets with gaps, valid and invalid positions, UNTIL, strict mode and old replicas."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

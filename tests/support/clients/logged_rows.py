@@ -1,7 +1,5 @@
 """What mysqlbinlog -v says about a server's row events: the reference for ``kingbus binlogs search``."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A user with query pass-through, for tests and benchmarks."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pymysql

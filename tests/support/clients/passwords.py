@@ -1,7 +1,5 @@
 """The client's side of mysql_native_password, written apart from the server's check."""
 
-from __future__ import annotations
-
 import hashlib
 
 

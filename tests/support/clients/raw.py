@@ -1,7 +1,5 @@
 """Raw bytes from a source or node: whole files through mysqlbinlog or mariadb-binlog, and the packets of a dump."""
 
-from __future__ import annotations
-
 import os
 import struct
 import subprocess

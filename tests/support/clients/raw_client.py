@@ -1,7 +1,5 @@
 """A client that sends any command, with any capability flags and collation, and returns the response's packets."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

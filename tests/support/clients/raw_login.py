@@ -1,7 +1,5 @@
 """A client that logs in with any form of the handshake response or of COM_CHANGE_USER, and tells how that ended."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct
@@ -171,7 +169,7 @@ class LoginClient:
         """Return the next payload, which is empty if the connection has closed."""
         try:
             packet = read_packet(self._sock)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return b""
         if packet is None:
             return b""

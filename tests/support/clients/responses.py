@@ -1,7 +1,5 @@
 """The response to a statement, in a form that can be compared between a server and a node."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Makes the disk of an in-process node hang or fail."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Data directories that already form a cluster, as in release 0.1.0, for tests that are not about bootstrapping."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from pathlib import Path

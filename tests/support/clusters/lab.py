@@ -1,7 +1,5 @@
 """Raft nodes in the test's own process, with real logs, threads and sockets, on a network that can be partitioned."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import struct

@@ -4,8 +4,6 @@ Usage: ``python -m support.clusters.member DIRECTORY NAME ADDRESS PORT``. It pri
 note that it saw committed, and exits when stdin closes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

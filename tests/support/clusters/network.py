@@ -6,8 +6,6 @@ A proxy identifies the sender by the connection's hello message. With TLS it can
 Blocking works like a real partition: bytes are held back, and neither side gets an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket
@@ -129,7 +127,7 @@ class Network:
             back.start()
             self._pump(inner, outer, source, address)
             back.join()
-        except (OSError, KeyError):
+        except OSError, KeyError:
             pass
         finally:
             with self._changed:

@@ -1,7 +1,5 @@
 """A DBA who has the cluster's directory, runs commands as Kingbus prints them, and follows the advice of status."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Makes a real server's disk hang or fill up, without root: a preloaded library intercepts its writes. Needs cc."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,7 +9,9 @@ def with_breakable_disk(server):
     """Start a server that is not running, so that `broken_disk` works on it."""
     library = server.directory / "bad_disk.so"
     server.directory.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+    subprocess.run(
+        ["cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
+    )
     server.environment = {**server.environment, "LD_PRELOAD": str(library)}
     return server.start()
 

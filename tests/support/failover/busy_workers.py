@@ -1,7 +1,5 @@
 """Catches a candidate's parallel workers in the middle of their transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 

@@ -1,7 +1,5 @@
 """Waiting for the clients of a `Ledger`."""
 
-from __future__ import annotations
-
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 

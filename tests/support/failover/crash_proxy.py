@@ -1,7 +1,5 @@
 """A proxy through which the nodes see a server's crash: its sessions are reset, and its port refuses connections."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

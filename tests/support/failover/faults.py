@@ -3,8 +3,6 @@
 `FailoverEnv.rejoin` repairs the servers afterwards.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -41,7 +39,7 @@ def promote_with_retry(
             return True
         try:
             response = stage.promote(to)
-        except (CommandRefused, OSError):
+        except CommandRefused, OSError:
             return before is None and stage.source() is not None
         if response["already_done"] and before is not None and response["to"] == stage.name(before):
             to = stage.other(before)  # taken for a retry of the previous promotion
@@ -244,7 +242,7 @@ def others_see_source(stage: FailoverEnv, excluded: NodeProcess) -> bool:
 def _try_promote(_stage: FailoverEnv, node: NodeProcess) -> bool:
     try:
         send_command(node, "POST", "/v1/source/promote", {})
-    except (CommandRefused, OSError):
+    except CommandRefused, OSError:
         return False
     return True
 

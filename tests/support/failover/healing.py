@@ -1,7 +1,5 @@
 """Observes automatic rejoins, and reads errant transactions from a server's files, without Kingbus's help."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

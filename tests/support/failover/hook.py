@@ -1,7 +1,5 @@
 """Runs the shutdown hook that ``kingbus source drain --print hook`` prints."""
 
-from __future__ import annotations
-
 import os
 
 from kingbus_node.cli.drain.command import render_hook

@@ -1,7 +1,5 @@
 """Imitates the upgrade script of Debian's mysql-server."""
 
-from __future__ import annotations
-
 import os
 import re
 from unittest import mock

@@ -1,7 +1,5 @@
 """A cluster that reaches its servers without a proxy, whose source is shut down and started again without a drain."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A failover test bed that is set up as a DBA would: by ``kingbus source prepare``, from the vendor's defaults."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

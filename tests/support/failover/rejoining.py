@@ -1,7 +1,5 @@
 """Gives servers errant transactions, and runs ``kingbus source rejoin`` in this process, where it can be cut short."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """The failover test bed: a source and candidates, a cluster that manages them, and a load balancer for clients."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Makes a replica's parallel workers and a DBA's maintenance wait for each other."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 

@@ -6,8 +6,6 @@ negative zero (docs/reference/backups.md#limits), so those values are left out.
 The rewind's property test has them.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

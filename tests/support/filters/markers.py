@@ -1,7 +1,5 @@
 """Markers: text that is written to one table only, so that the bytes that a user receives show whose data they hold."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

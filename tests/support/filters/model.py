@@ -1,7 +1,5 @@
 """The tests' own model of a table filter, which shares no code with the node, and random filters."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from random import Random

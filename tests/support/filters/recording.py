@@ -1,19 +1,17 @@
 """A loopback proxy that records all that a client receives, and cuts its dumps at random event boundaries."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket
 import threading
 import zlib
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from random import Random
 from typing import BinaryIO
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, EventType
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.util.zstd import zstd
 from support.clients.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
 
 HEARTBEATS = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)

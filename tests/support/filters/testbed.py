@@ -1,7 +1,5 @@
 """A source, a node with filtered users, and replicas that read through recording proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass

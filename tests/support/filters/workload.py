@@ -1,7 +1,5 @@
 """A seeded workload that mixes allowed and hidden tables in every way that a filter must handle without stopping."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Starts a fork server for each version of Kingbus on first use, and runs nodes and commands through it."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

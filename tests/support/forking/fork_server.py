@@ -5,8 +5,6 @@ A client sends one request (see `launcher.request`), and receives the fork's pro
 client disconnects before that, the fork's process group is killed.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import fcntl

@@ -4,7 +4,6 @@ It starts in milliseconds because it imports next to nothing.
 """
 
 # ruff: noqa: PTH109, PTH208 - pathlib is slow to import
-from __future__ import annotations
 
 import _signal
 import _socket

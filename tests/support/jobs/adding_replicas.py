@@ -1,7 +1,5 @@
 """A source with data behind a node, and ways to run ``kingbus replicas add`` on it."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

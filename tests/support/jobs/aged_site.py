@@ -1,7 +1,5 @@
 """Runs the DBA's commands on an `OldArchive` with a real source, and measures what each costs."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Helpers for archive tests: a node's archive status, and the commands that read a bucket."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

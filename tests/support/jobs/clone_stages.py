@@ -1,7 +1,5 @@
 """Acts in the middle of a clone backup that runs in this process."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 

@@ -5,8 +5,6 @@ binlog file every 5 minutes, as on Amazon RDS. Each transaction inserts a row an
 same rows. One field is not as an uploader writes it: `ObjectMetadata.offset`, which only status shows, is an estimate.
 """
 
-from __future__ import annotations
-
 import heapq
 import struct
 from bisect import bisect_left, bisect_right

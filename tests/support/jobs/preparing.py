@@ -1,7 +1,5 @@
 """Runs ``kingbus source prepare`` in the current directory, and looks at what it has done."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from click.testing import CliRunner

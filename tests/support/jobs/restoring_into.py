@@ -1,7 +1,5 @@
 """A source's history in an archive, and ways to run ``kingbus restore --into`` on it."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

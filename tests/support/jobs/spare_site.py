@@ -1,7 +1,5 @@
 """A source with an archive and a spare server, on which tests run ``kingbus binlogs undo --spare``."""
 
-from __future__ import annotations
-
 import os
 from unittest import mock
 

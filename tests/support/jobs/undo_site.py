@@ -1,7 +1,5 @@
 """A source with a node, on which tests make mistakes in the database ``d``, and run ``kingbus binlogs undo``."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

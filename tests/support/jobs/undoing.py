@@ -1,7 +1,5 @@
 """Log transactions on a real server, undo them, and see its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 

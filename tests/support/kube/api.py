@@ -1,13 +1,10 @@
 """Helpers for the API server: install the CRD, create namespaces and clusters, and use other identities."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TypeVar
 
 import pytest
 from kubernetes.aio.client import Configuration
@@ -20,7 +17,6 @@ from kingbus_operator.kube.resources import RESOURCES
 from kingbus_operator.planning.observed import dig
 from support.kube.control_plane import ControlPlane
 
-_T = TypeVar("_T")
 _EXTRA_RESOURCES = {
     "CustomResourceDefinition": "apiextensions.k8s.io/v1/customresourcedefinitions",
     "Namespace": "v1/namespaces",
@@ -121,10 +117,10 @@ class Namespace:
     plane: ControlPlane
     name: str
 
-    def run(self, work: Callable[[Api], Awaitable[_T]], config: Configuration | None = None) -> _T:
+    def run[T](self, work: Callable[[Api], Awaitable[T]], config: Configuration | None = None) -> T:
         """Run `work` with a new client."""
 
-        async def main() -> _T:
+        async def main() -> T:
             async with Api(config or self.plane.admin) as api:
                 return await work(api)
 

@@ -3,8 +3,6 @@
 ``KUBEBUILDER_ASSETS`` may name a folder of envtest binaries to use instead.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

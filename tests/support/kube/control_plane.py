@@ -4,8 +4,6 @@ There is no kubelet, scheduler or controller, so a StatefulSet gets no pods. Tes
 and see exactly what the operator does.
 """
 
-from __future__ import annotations
-
 import copy
 import ipaddress
 import json

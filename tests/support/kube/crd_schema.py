@@ -1,7 +1,5 @@
 """Compares two versions of the CRD's schema, to find what the newer one no longer accepts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The operator as deploy/kustomize installs it, run as a local process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

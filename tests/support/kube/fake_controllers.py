@@ -1,7 +1,5 @@
 """Fake controllers, kubelets and Kingbus nodes for a control plane that has none. Tests step them explicitly."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from contextlib import contextmanager

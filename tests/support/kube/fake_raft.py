@@ -4,8 +4,6 @@ The outcomes match ``kingbus_node.raft``: a command to one node bootstraps a clu
 incarnation; a second voter is promoted only together with a third; the leader removes no member that a quorum needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """A harness that runs the reconciler against a real API server, with fake nodes and a manual clock."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

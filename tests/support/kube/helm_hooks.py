@@ -1,7 +1,5 @@
 """Runs Helm against an API server that has no kubelet, and with it the Jobs of its hooks."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

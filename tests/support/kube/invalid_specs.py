@@ -1,7 +1,5 @@
 """Manifests that the CRD rejects, as (path, value, part of the error message)."""
 
-from __future__ import annotations
-
 from kingbus_operator.api.types import Json
 
 UUID = "3E11FA47-71CA-11E1-9E33-C80AA9429562"

@@ -1,7 +1,5 @@
 """The operator's ServiceAccount, with exactly the permissions of the published manifests."""
 
-from __future__ import annotations
-
 import functools
 
 import yaml

@@ -5,8 +5,6 @@ directory and /etc/hosts are the pod's. Nothing outside the namespace changes. T
 policy or cgroup: this tests how the operator and the nodes interact, not Kubernetes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -192,7 +190,7 @@ class Pods:
     def _stop_gracefully(self, pid: int) -> None:
         try:
             entries = Path(f"/proc/{pid}/environ").read_text().split("\0")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return  # it has already exited
         environment = dict(entry.split("=", 1) for entry in entries if "=" in entry)
         hook = [sys.executable, "-m", "kingbus_node.kube.prestop"]

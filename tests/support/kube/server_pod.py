@@ -1,7 +1,5 @@
 """The server container of the chart kingbus-mysql, in namespaces of its own with the stand-in image's files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

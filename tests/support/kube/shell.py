@@ -1,7 +1,5 @@
 """A shell with kubectl and helm for a test's API server, in which the manual's commands run."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The files that the kubelet puts into a pod's volumes."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

@@ -5,8 +5,6 @@ an error that a client also gets when it reads directly from the source. ``pytes
 tests that contribute to the page, and writes it; see `make compatibility`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Extracts code blocks from the documentation, so that tests can run them."""
 
-from __future__ import annotations
-
 import re
 
 from support.paths import ROOT

@@ -1,7 +1,5 @@
 """Running clusters that `kingbus source prepare` and `kingbus setup` have made, with their `cluster/` directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kingbus_node.demo.servers.instance import Server

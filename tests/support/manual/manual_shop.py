@@ -1,7 +1,5 @@
 """The manual's example: the source `db1` with the database `shop`, a node, and a reader in the node's directory."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Options, Server

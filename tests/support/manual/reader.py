@@ -1,7 +1,5 @@
 """A reader of the manual, who types a page's commands and compares their output with the page."""
 
-from __future__ import annotations
-
 import re
 
 from kingbus_node.binlog.constants import Flavor

@@ -1,7 +1,5 @@
 """Runs the manual's tasks "Switch the source" and "Replay missing transactions"."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Runs a real Prometheus with the manual's configuration against a cluster from `kingbus setup`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -1,7 +1,5 @@
 """A shell that runs the commands from the documentation against real nodes and a real source."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

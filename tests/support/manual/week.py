@@ -1,7 +1,5 @@
 """An administrator who works only from the manual, and the record of what that takes."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

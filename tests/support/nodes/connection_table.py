@@ -1,7 +1,5 @@
 """Enters dumps into a supervisor's connection table, without any connection."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

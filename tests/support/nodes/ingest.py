@@ -1,7 +1,5 @@
 """A source reader and a log in the test's own process, and a comparison of the log with the source's files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Ready-made RSA keys and certificates for nodes, so that each test need not generate three keys."""
 
-from __future__ import annotations
-
 import functools
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The demo's nodes and clusters, with what only tests and benchmarks need: placement, a token, any size, and faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Reads and waits for the status of a node's source."""
 
-from __future__ import annotations
-
 import re
 
 from kingbus_node.demo.waiting import wait_until

@@ -1,7 +1,5 @@
 """The memory and CPU usage of a command or a node's processes, from proc(5)."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -73,5 +71,5 @@ def _read_proc(path: Path) -> bytes:
     """Read a file in /proc. Return b"" if its process or thread has exited."""
     try:
         return path.read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""

@@ -1,7 +1,5 @@
 """Azurite, Microsoft's emulator of Azure Storage: its npm package, on conda-forge's Node.js."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

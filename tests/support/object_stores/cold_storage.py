@@ -1,7 +1,5 @@
 """A fixture that puts objects of any bucket into cold storage, in the test's own process. Tests import it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError

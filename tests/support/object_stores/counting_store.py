@@ -1,7 +1,5 @@
 """A stand-in for S3 that counts requests, and can serve more objects than a real store could be filled with."""
 
-from __future__ import annotations
-
 import heapq
 import re
 import sys

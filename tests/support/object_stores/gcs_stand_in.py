@@ -3,8 +3,6 @@
 The emulator fake-gcs-server cannot serve: it has neither that API's upload nor its precondition header.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import threading

@@ -1,7 +1,5 @@
 """MinIO from conda-forge: one drive, on loopback, with TLS from a private CA."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import ssl

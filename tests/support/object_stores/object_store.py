@@ -1,7 +1,5 @@
 """A real S3 server: SeaweedFS from conda-forge."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The requests of a bucket's administrator that Kingbus's own client lacks: versioning and Object Lock."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """An HTTP proxy in front of an object store, which records requests and injects faults."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import threading

@@ -1,7 +1,5 @@
 """Every column type, with random values that favour its edges."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Callable, Sequence

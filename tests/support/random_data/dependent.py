@@ -3,8 +3,6 @@
 A serial applier repeats all of them exactly. Unless a kind says otherwise, that holds in every binlog format.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 

@@ -1,18 +1,13 @@
 """The random choices of one seed, among the features that a server has."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from typing import TypeVar
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
 from support.random_data.session import RawSession
-
-T = TypeVar("T")
 
 NAMED_ZONE = "Test/Seasons"
 """One hour ahead of UTC, and two from 2021-03-28 01:00 to 2021-10-31 01:00 UTC. See `install_named_zone`."""
@@ -84,7 +79,7 @@ class Dice(random.Random):
         assert not trait or trait in TRAITS, trait
         return self.random() < probability and trait not in self._without
 
-    def deal(self, deck: str, cards: Sequence[T]) -> T:
+    def deal[T](self, deck: str, cards: Sequence[T]) -> T:
         """Return a random card. Each card of a deck comes once before any comes again, so one seed covers many."""
         if not self._decks[deck]:
             self._decks[deck] = self.sample(cards, len(cards))

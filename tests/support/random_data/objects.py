@@ -1,7 +1,5 @@
 """Random views, stored programs, accounts, and tables that depend on others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from support.random_data.dice import ZONES, Dice

@@ -4,8 +4,6 @@ Nothing is hashed or converted on the server. The catalog loses some characters,
 SET columns are also read as values, and views by their results.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A part of a random schema: a few objects that can be created without the other parts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """All that one seed puts on a server."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kingbus_node.demo.servers.instance import Server

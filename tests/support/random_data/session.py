@@ -4,8 +4,6 @@ Table rows are read with prepared statements. Their protocol carries floating-po
 the text protocol rounds them (MySQL's source documentation, "Binary Protocol Resultset").
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Self
 

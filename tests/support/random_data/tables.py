@@ -1,7 +1,5 @@
 """Random tables: their columns, keys, engines, options and rows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from support.random_data.columns import SHAPES, ColumnType, random_type, timestamp

@@ -1,7 +1,5 @@
 """The nodes' account on the source, as the data of a Kubernetes Secret."""
 
-from __future__ import annotations
-
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 
 

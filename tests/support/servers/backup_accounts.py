@@ -1,7 +1,5 @@
 """Accounts for backups, with exactly the privileges that the manual grants."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Logical backups of the workload, and new servers that are restored from them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writes to MariaDB GTID domains, and deletes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pymysql

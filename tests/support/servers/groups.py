@@ -1,7 +1,5 @@
 """A real MySQL replication group and a real MariaDB Galera cluster on loopback, whose members can crash and rejoin."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """MySQL servers that can encrypt their tables and binlogs."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

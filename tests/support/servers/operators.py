@@ -4,8 +4,6 @@ The steps follow MOCO's ``clustering/operations.go`` and ``pkg/dbop``, and maria
 ``pkg/controller/replication``, as of July 2026. No operator runs here.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 All of it follows the providers' documentation, and none was compared with a real service.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Mapping

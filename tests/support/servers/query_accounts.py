@@ -1,7 +1,5 @@
 """The account on a source that `kingbus users add --query-as` creates, for tests whose nodes have no `cluster/`."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from pathlib import Path
 

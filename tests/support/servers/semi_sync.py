@@ -1,7 +1,5 @@
 """Sources whose semi-sync wait practically never times out."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.waiting import wait_until

@@ -1,7 +1,5 @@
 """Servers with their release's default replication settings, as a package installs them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

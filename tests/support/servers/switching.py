@@ -3,8 +3,6 @@
 A switch can leave a replica with a position that cannot be served: see `wait_replica_refused`.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Starts the router, and changes the links between its sites."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

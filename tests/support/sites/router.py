@@ -9,8 +9,6 @@ It reads commands from stdin, one JSON object per line, and prints ``ok`` once e
 NAME, "line": {...}}``, with the fields of `Link`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import json

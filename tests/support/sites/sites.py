@@ -5,8 +5,6 @@ has a veth pair without delay to the test's namespace, which connects it to the 
 test can partition a node from its peers and from nothing else.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

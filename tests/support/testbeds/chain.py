@@ -1,7 +1,5 @@
 """The replication chain of most integration tests: a source, one node, and the node's replicas."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A replication chain through a cluster: a source, several nodes, and their replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

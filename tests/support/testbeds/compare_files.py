@@ -1,7 +1,5 @@
 """Compares a node's binlogs with the source's, byte for byte."""
 
-from __future__ import annotations
-
 import filecmp
 import itertools
 import tempfile

@@ -3,15 +3,12 @@
 The report of a failed test includes the end of each of their logs.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TypeVar
 
 import pymysql
 import pytest
@@ -25,7 +22,6 @@ from support.nodes.keys import install_keys
 from support.nodes.processes import ClusterProcess, NodeProcess, Placement
 from support.testbeds.proxy import CuttingProxy
 
-_Proxy = TypeVar("_Proxy", bound=CuttingProxy)
 _OPEN_POOLS = pytest.StashKey[list["Pool"]]()
 
 LEAN_MYSQL: Options = {
@@ -111,7 +107,7 @@ class Pool:
         """Start a proxy on `host` that forwards to a loopback port."""
         return self.add_proxy(CuttingProxy(target_port, host))
 
-    def add_proxy(self, proxy: _Proxy) -> _Proxy:
+    def add_proxy[Proxy: CuttingProxy](self, proxy: Proxy) -> Proxy:
         """Take a proxy that the test has created. The pool closes it."""
         self._proxies.append(proxy)
         return proxy

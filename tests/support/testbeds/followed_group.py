@@ -1,7 +1,5 @@
 """A node that follows a group behind one address, with an archive, and clients that write to all members."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

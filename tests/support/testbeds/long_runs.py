@@ -1,7 +1,5 @@
 """Helpers for stress runs and benchmarks outside pytest: a temporary pool, and progress output."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

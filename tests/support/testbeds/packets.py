@@ -1,7 +1,5 @@
 """Makes the kernel drop every packet that arrives for one socket. That needs no privileges."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

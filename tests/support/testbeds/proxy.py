@@ -3,8 +3,6 @@
 The client receives exactly the bytes before the cut, and then both sides are disconnected.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import deque

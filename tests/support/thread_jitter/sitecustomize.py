@@ -14,8 +14,6 @@ A test may fail because it measures a time, or because a pause exceeds its deadl
 test or in the product.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import selectors

@@ -3,8 +3,6 @@
 Like the database servers, they are kept in a cache folder outside the tree and are never installed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping, Sequence
@@ -47,7 +45,7 @@ def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = (), suite
     return root
 
 
-def from_conda(name: str, version: str, *also: str) -> Path:
+def from_conda(name: str, version: str, *also: str, as_of: datetime = _CONDA_AS_OF) -> Path:
     """Return the `bin` folder of a conda-forge package, fetching it on first use. Raises ToolMissing.
 
     `also` names further packages of the same version.
@@ -58,7 +56,7 @@ def from_conda(name: str, version: str, *also: str) -> Path:
             shutil.rmtree(root, ignore_errors=True)
             packages = [f"{package} =={version}" for package in (name, *also)]
             try:
-                conda.unpack(packages, root, lambda _text: None, as_of=_CONDA_AS_OF)
+                conda.unpack(packages, root, lambda _text: None, as_of=as_of)
             except PackageError as error:
                 raise ToolMissing(f"could not fetch {name} {version}: {error}") from error
             (root / "complete").touch()

@@ -3,8 +3,6 @@
 It runs in a chroot in the cache, so nothing is installed and it does not depend on this machine's libraries.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Builds the tests' own programs into ``$KINGBUS_CACHE/clients``, and again when their sources change."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Callable

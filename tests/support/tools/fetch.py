@@ -3,8 +3,6 @@
 `make programs` fetches all of them. With ``--quick``, it fetches only those of `make test`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 
@@ -50,11 +48,9 @@ def fetch_all() -> None:
         percona.ensure,
         mariadb_backup.ensure,
         galera.ensure,
+        conda_python.ensure,
     ):
         fetch()
-    for version in conda_python.VERSIONS:
-        conda_python.ensure(version)
-    conda_python.ensure_environment(conda_python.OF_IMAGE)
     if os.geteuid() == 0:  # only root can run it
         browser.ensure()
 

@@ -1,7 +1,5 @@
 """The Galera library, unpacked from the Debian suite of a MariaDB server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kingbus_node.demo.servers.releases import RELEASES

@@ -1,7 +1,5 @@
 """HAProxy, unpacked from Debian's packages into the cache and started through their own dynamic loader."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

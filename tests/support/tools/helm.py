@@ -1,7 +1,5 @@
 """helm: from the environment variable HELM, or from conda-forge."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

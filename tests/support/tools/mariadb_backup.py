@@ -1,7 +1,5 @@
 """mariadb-backup and mbstream, unpacked from the Debian suite of the default MariaDB server."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.releases import RELEASES
 from support.testbeds.chain import SOURCE

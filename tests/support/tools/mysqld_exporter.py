@@ -1,7 +1,5 @@
 """Prometheus's exporter for MySQL, unpacked from Debian's package."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.tools import unpacked

@@ -1,7 +1,5 @@
 """Percona Toolkit and its Perl, unpacked from Debian's packages into the cache."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

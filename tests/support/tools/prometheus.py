@@ -1,7 +1,5 @@
 """Prometheus and promtool: from the cache, unpacked from Debian's packages, or from PATH; and a running Prometheus."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The part of the workload that every CDC library can read."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from support.testbeds.chain import Chain
 

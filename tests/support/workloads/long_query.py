@@ -1,7 +1,5 @@
 """A report that keeps a table open."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 

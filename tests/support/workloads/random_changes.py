@@ -4,8 +4,6 @@ There is no state. Keys come from small sets, so the tables stay small and state
 statement may fail with a duplicate key, which the caller ignores. The sessions need `SESSION`.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Repeats a function in a background thread while a test runs."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

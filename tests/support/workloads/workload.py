@@ -4,8 +4,6 @@ Each method writes one kind, and may be called repeatedly and from several threa
 The data is deterministic, except for the order between threads.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -366,7 +364,7 @@ class Workload:
                     for _ in range(3):
                         cursor.execute(self._insert(self._id()))
                     cursor.execute("COMMIT")
-            except (pymysql.err.OperationalError, pymysql.err.InterfaceError):
+            except pymysql.err.OperationalError, pymysql.err.InterfaceError:
                 connection = None
 
         with repeating(write, pause):  # a steady load that leaves CPU time for the code under test

@@ -1,7 +1,5 @@
 """Fakes of a node and its admin commands, with responses that a test sets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real admin servers on fake nodes, and an HTTP client for them."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

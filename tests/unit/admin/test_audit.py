@@ -1,7 +1,5 @@
 """The audit lines of HTTP requests."""
 
-from __future__ import annotations
-
 import contextvars
 import getpass
 import http.client

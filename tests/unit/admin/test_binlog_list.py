@@ -1,7 +1,5 @@
 """The GTIDs and times of binlog files, in logs whose source was replaced, reset or renamed; on disk and archived."""
 
-from __future__ import annotations
-
 import struct
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Listing and searching binlog files in an empty log, and in one with minimal events."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Certificates are renewed while a node runs: new connections see the new one, without a restart."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Administrative commands on the leader: what they propose, what they refuse, and their messages."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ The SDK does not validate: it drops unknown keys, and keeps any value. So the te
 compare the values with the models' annotations.
 """
 
-from __future__ import annotations
-
 import json
 import typing
 import warnings

@@ -1,7 +1,5 @@
 """A downloaded binlog file has the bytes that the source wrote."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A download that ends midway must not look like a complete file, nor like a fault of the node."""
 
-from __future__ import annotations
-
 import gc
 import http.client
 import threading

@@ -1,7 +1,5 @@
 """Real HAProxy with the file of `kingbus setup`, between admin APIs whose answers the tests choose and echo servers."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """The health text for each kind of problem, and how the nodes' findings are merged."""
 
-from __future__ import annotations
-
 import inspect
 import time
 from dataclasses import asdict, replace

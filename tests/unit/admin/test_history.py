@@ -1,7 +1,5 @@
 """The last hour of throughput and commit latency, sampled by each node while it leads."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The admin API as a client sees it: a real server on a free port, called with urllib."""
 
-from __future__ import annotations
-
 import gc
 import json
 import socket

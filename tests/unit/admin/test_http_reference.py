@@ -1,7 +1,5 @@
 """Generate docs/reference/http.md from the routes, and check that the page is current."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

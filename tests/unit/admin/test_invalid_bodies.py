@@ -1,7 +1,5 @@
 """An invalid request body is explained in Kingbus's words, not in pydantic's."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The names, types and samples of the Prometheus metrics."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from prometheus_client.parser import text_string_to_metric_families

@@ -1,7 +1,5 @@
 """Three admin servers: responses are merged from all nodes."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The placement in the cluster's health, in ``kingbus status`` and in the metrics."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The read-only token shows the cluster's state, and nothing else."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

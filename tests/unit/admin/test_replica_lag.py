@@ -1,7 +1,5 @@
 """Replica lag is computed from the dump's current log index, not from its last progress report."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from dataclasses import replace

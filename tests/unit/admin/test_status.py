@@ -1,7 +1,5 @@
 """Replica lag in bytes across binlog files, and the state of the source connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.admin.status import bytes_after, file_ends, leader_fields, merge_leader_fields, status_without_leader

@@ -1,19 +1,16 @@
 """A request without a token causes next to no work, and no traceback."""
 
-from __future__ import annotations
-
 import gzip
 import http.client
 import logging
 import socket
 import zlib
+from compression import zstd
 from functools import partial
 
 import pytest
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
-
-from kingbus_node.util.zstd import zstd
 
 
 @pytest.fixture

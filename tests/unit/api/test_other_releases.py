@@ -1,7 +1,5 @@
 """The admin API's client reads the responses of older and of newer nodes."""
 
-from __future__ import annotations
-
 from dataclasses import MISSING, fields, is_dataclass
 
 import pytest

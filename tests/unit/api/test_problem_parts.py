@@ -1,7 +1,5 @@
 """A problem reaches the client with its code, its causes and its typed commands, or else as its text."""
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The commands in a response's texts reach the client as words, and other clients get plain strings."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Archives in a local directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

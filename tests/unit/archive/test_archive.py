@@ -1,7 +1,5 @@
 """A log whose beginning is only in the archive reads exactly as it did from the disk."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The archive's client with a real archive process."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The time up to which the log has all commits advances only while the source shows that it has sent them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

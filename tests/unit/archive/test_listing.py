@@ -1,7 +1,5 @@
 """An archive object is found among millions with a few requests."""
 
-from __future__ import annotations
-
 import os
 import time
 from bisect import bisect_right

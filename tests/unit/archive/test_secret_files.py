@@ -1,7 +1,5 @@
 """The archive's credentials and keys are read however an editor saved them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.archive.bucket import BucketError

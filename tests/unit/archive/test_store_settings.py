@@ -1,7 +1,5 @@
 """The settings of Azure's and Google's clients. No client is created, so none can look for a cloud identity."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -4,8 +4,6 @@ The texts are the first lines of errors that obstore 0.12.1 raised for a failing
 each cloud's token in place of the object's. No test here sends a request.
 """
 
-from __future__ import annotations
-
 from unittest import mock
 
 import obstore

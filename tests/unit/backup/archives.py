@@ -1,7 +1,5 @@
 """Archives in a local directory, with backups that need no server."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs ``backup prune --binlogs`` against nodes whose answers a test chooses. Tests import the fixtures."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from types import SimpleNamespace

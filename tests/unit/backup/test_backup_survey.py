@@ -1,7 +1,5 @@
 """A backup is judged by the part of the archive that follows it, with the same result as by all of it."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 from types import SimpleNamespace

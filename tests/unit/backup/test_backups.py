@@ -1,7 +1,5 @@
 """Stored backups: their integrity, which of them can be rolled forward, and which are pruned."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """One run names all that a job needs from cold storage, and a cold backup is neither called usable nor pruned."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

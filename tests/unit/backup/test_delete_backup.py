@@ -1,7 +1,5 @@
 """``backup delete``: its question, its refusals, and what it leaves."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``backup prune --binlogs``: where it cuts, and when it deletes nothing."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import time

@@ -1,7 +1,5 @@
 """A restore does not believe the time of an event, because a client can choose it with SET TIMESTAMP."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from types import SimpleNamespace
 

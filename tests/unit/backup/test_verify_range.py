@@ -1,7 +1,5 @@
 """``archive verify`` with ``--time`` and ``--until``."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 

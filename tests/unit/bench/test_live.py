@@ -1,7 +1,5 @@
 """The parts of `make bench-live` that need no server: parsing, lag, validity checks, targets and output."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Artificial events match, byte for byte, those captured from real sources."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The tables that a statement changes, and the patterns that select tables."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

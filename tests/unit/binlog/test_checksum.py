@@ -1,7 +1,5 @@
 """Event CRC32 checksums: computing them, and verifying whole blocks in one pass."""
 
-from __future__ import annotations
-
 import zlib
 
 import numpy as np

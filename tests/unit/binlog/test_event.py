@@ -1,7 +1,5 @@
 """Single events decode to the values that the servers' own tools print, and corrupt ones are rejected."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

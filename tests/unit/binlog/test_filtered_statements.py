@@ -1,7 +1,5 @@
 """A filtered user gets only statements that it can apply, and none whose effects the node cannot see."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

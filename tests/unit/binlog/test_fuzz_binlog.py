@@ -3,8 +3,6 @@
 `make fuzz` runs these tests for longer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import tracemalloc
 from collections.abc import Callable

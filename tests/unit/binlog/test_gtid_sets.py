@@ -1,7 +1,5 @@
 """MySQL GTID sets: the text form as MySQL parses and prints it, both binary forms, and set operations."""
 
-from __future__ import annotations
-
 import time
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Interval sets behave like sets of integers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations, product
 

@@ -1,7 +1,5 @@
 """The inverse of row events. tests/integration/rewind has real servers apply it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """MariaDB's positions and binlog state."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,8 +1,7 @@
 """A compressed transaction gets other table ids, and keeps its size."""
 
-from __future__ import annotations
-
 import tracemalloc
+from compression import zstd
 
 import pytest
 from unit.serve.filtered_logs import INNER, payload_of, query, rows, table_map
@@ -11,7 +10,6 @@ from kingbus_node.binlog import repacking
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.stream import Reader, unpack_payload
-from kingbus_node.util.zstd import zstd
 
 OFFSET = 1 << 40
 

@@ -1,7 +1,5 @@
 """Finding packets and event headers in a block, however the stream is split."""
 
-from __future__ import annotations
-
 import struct
 
 import numpy as np

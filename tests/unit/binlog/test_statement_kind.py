@@ -1,7 +1,5 @@
 """The kind of a statement, behind whatever may stand in front of its verb."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.statement_kind import StatementKind, statement_kind

@@ -1,7 +1,5 @@
 """The tables that a filter allows, and the statements that its user gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

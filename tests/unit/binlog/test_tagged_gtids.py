@@ -1,7 +1,5 @@
 """The body of a tagged GTID event, in the format of MySQL's serialization library."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

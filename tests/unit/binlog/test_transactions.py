@@ -1,7 +1,5 @@
 """Transaction boundaries and GTIDs are tracked exactly, however the stream is split into blocks."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

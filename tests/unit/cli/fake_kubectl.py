@@ -1,7 +1,5 @@
 """A fake kubectl with a real admin API behind it, for the tests of ``kubectl kingbus``."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

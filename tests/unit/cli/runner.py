@@ -1,7 +1,5 @@
 """Run the command line in the test's process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from click.testing import CliRunner, Result

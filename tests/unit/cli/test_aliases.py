@@ -1,7 +1,5 @@
 """Aliases and renamed commands and options: both names work, and a former name is not in ``--help``."""
 
-from __future__ import annotations
-
 import tempfile
 
 import pytest

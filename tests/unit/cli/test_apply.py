@@ -1,7 +1,5 @@
 """The decisions of `kingbus config apply` that need no host."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Arguments of commands use the grammar of the configuration."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

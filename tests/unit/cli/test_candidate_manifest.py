@@ -1,7 +1,5 @@
 """``kubectl kingbus candidates add --manifest`` prints objects for Git, and changes nothing."""
 
-from __future__ import annotations
-
 import json
 import os
 

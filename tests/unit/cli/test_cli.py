@@ -1,7 +1,5 @@
 """The command line against a small HTTP server that answers like a node."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

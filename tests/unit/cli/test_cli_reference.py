@@ -1,7 +1,5 @@
 """Generate docs/reference/cli.md from the commands, and check that the page is current."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``kingbus config check`` reads the configuration and its files, starts nothing, and prints no secret."""
 
-from __future__ import annotations
-
 import json
 import socket
 

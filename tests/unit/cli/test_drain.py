@@ -1,7 +1,5 @@
 """The snippets that run the shutdown hook, and what `kingbus source drain` does if the leader cannot drain."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import shlex

@@ -1,7 +1,5 @@
 """``binlogs export --gtids`` parses ranges of MariaDB GTIDs, and refuses those that the cluster lacks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`cluster/haproxy.cfg` follows the directory's servers and nodes, and keeps people's edits."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import textwrap

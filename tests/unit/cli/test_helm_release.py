@@ -1,7 +1,5 @@
 """The plugin recognizes a BinlogCluster that Helm owns, and names the values that change it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

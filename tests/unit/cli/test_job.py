@@ -1,7 +1,5 @@
 """How the commands that change a server report an interruption."""
 
-from __future__ import annotations
-
 import signal
 
 import click

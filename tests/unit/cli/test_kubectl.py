@@ -1,7 +1,5 @@
 """``kubectl kingbus``, with a real admin API behind a fake kubectl. tests/e2e uses the real kubectl."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

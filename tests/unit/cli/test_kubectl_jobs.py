@@ -1,7 +1,5 @@
 """What a Job of ``kubectl kingbus`` gets from this machine, and what its log says. tests/e2e runs such Jobs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

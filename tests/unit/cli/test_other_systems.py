@@ -1,7 +1,5 @@
 """Client commands need no call that only Linux has, and code that serves binlogs refuses other systems."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """Command output on a terminal and in a pipe, compared with golden files."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """A partitioned node reports that its data may be stale, and the CLI prefers another node if there is one."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Each kind of advice, as the CLI prints it, gives a real shell exactly the intended words."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Options of ``kingbus source rejoin`` that do not fit together are refused before anything is contacted."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """A node imports only what it needs to start. `make bench-startup` measures the effect."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """``kingbus status`` starts with a line of at most 120 characters, and prints each problem once."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

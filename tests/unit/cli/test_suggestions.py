@@ -1,7 +1,5 @@
 """A suggested command can be pasted: the CLI parses it, it is quoted, and it reaches the user's cluster."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import re
@@ -252,7 +250,7 @@ def start(words):
         copy_context().run(main.main, words, standalone_mode=False)
     except click.UsageError:
         raise
-    except (WorkBeginsError, click.ClickException):
+    except WorkBeginsError, click.ClickException:
         return
 
 

@@ -1,7 +1,5 @@
 """Terminal-only features: shell completion and progress messages."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

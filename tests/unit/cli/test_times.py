@@ -1,7 +1,5 @@
 """Parsing of absolute and relative times on the command line."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

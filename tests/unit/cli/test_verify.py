@@ -1,7 +1,5 @@
 """``kingbus verify`` through a real admin server, on an intact log and on a corrupt one."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``kingbus wait`` waits only for its own condition, and says what is missing after the timeout."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from types import SimpleNamespace

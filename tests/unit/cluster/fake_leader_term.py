@@ -1,7 +1,5 @@
 """A leader term on a fake Raft layer that the test controls."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

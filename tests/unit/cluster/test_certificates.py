@@ -1,7 +1,5 @@
 """`kingbus certs` creates valid node certificates, and overwrites nothing when it is run again."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Connections to other nodes."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The Raft loop drives a feed itself, and reports a commit to it only after a majority's fsync."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which dumps make a server a filtered replica, and how that gets into the cluster metadata."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Frames survive any fragmentation. Corrupt or foreign data is refused before it uses memory."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

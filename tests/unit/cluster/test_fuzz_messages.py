@@ -1,7 +1,5 @@
 """Arbitrary well-formed Raft messages may cost a node its link or an election, but never crash it."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Iterator, Sequence

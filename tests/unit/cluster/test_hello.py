@@ -1,7 +1,5 @@
 """The hello message between nodes: encoding, version negotiation, and errors for other protocols."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """The queue through which other threads reach the owner of the Raft core."""
 
-from __future__ import annotations
-
 import select
 import threading
 from concurrent.futures import ThreadPoolExecutor

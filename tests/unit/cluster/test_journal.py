@@ -1,7 +1,5 @@
 """Raft's storage on real files: every rule of `storage.Storage`, and recovery from a kill at any point."""
 
-from __future__ import annotations
-
 import errno
 import os
 import queue

@@ -1,7 +1,5 @@
 """Parts of the Raft loop: non-blocking lanes, a fair lock, and timeouts that scale with the round trip."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

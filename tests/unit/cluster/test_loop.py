@@ -1,7 +1,5 @@
 """The Raft loop's thread: races between link events, and commits on a full disk."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Concurrent updates of the cluster metadata never overwrite each other, also across a change of leader."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Which peer certificates are valid for which addresses, and how certificates are reloaded."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import shutil

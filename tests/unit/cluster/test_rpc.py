@@ -1,7 +1,5 @@
 """RPCs between nodes: large responses, and missing or malformed ones."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

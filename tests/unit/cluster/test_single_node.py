@@ -1,7 +1,5 @@
 """A single-node cluster: the guarantees that consensus gives to the source reader."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -1,7 +1,5 @@
 """The node's configuration: what is accepted, what is refused, and with which message."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Configuration errors are in Kingbus's words, not in pydantic's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

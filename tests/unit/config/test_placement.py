@@ -1,7 +1,5 @@
 """The section ``placement``: the forms that are accepted, and those that are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a running node takes from its changed configuration file, and when."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import partial
 

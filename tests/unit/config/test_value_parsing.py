@@ -1,7 +1,5 @@
 """The configuration as people type and save it: one grammar, no YAML surprises, and warnings for doubtful values."""
 
-from __future__ import annotations
-
 from functools import reduce
 
 import pytest

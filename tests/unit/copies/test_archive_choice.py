@@ -1,7 +1,5 @@
 """Which settings a job that fills a server reads backups with, if it has no --config."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A replica has caught up when it is current, not when it has applied the backlog that it started with."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

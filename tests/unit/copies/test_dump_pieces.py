@@ -1,7 +1,5 @@
 """Splitting a dump, taking tables from it, and deciding how each is loaded."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import chain, repeat
 

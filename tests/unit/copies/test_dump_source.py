@@ -1,7 +1,5 @@
 """The comparison of a server's definitions before and after a dump."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

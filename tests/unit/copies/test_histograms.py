@@ -1,7 +1,5 @@
 """The histograms of a dump are found wherever its chunks end."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The messages of a fill keep their commands as typed parts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

@@ -1,7 +1,5 @@
 """A command that waits for a silent tool ends at SIGTERM, whichever thread gets the signal."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

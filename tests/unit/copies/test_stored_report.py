@@ -1,7 +1,5 @@
 """A fill's report is stored in the form that earlier releases write and read."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import Mock
 

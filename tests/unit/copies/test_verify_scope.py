@@ -1,7 +1,5 @@
 """The tables that ``replicas verify`` compares on a replica with the server's own replication filters."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.table_names import TableName

@@ -1,7 +1,5 @@
 """The comparison of a server with the log, against a model in which a history is a list of transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Error messages of commands on a source connection."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pymysql

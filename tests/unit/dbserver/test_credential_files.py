@@ -1,7 +1,5 @@
 """The replication user and password are read on every connect, so a changed Secret takes effect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Whether a replica has the transactions of its source, and only those."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.comparison.compare import has_committed, logged_gtids, new_foreign_gtids

@@ -1,7 +1,5 @@
 """The settings that a Galera cluster needs for equal GTIDs, and how its members are told apart."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kingbus_node.dbserver.facts.grants import Grants
 
 

@@ -1,7 +1,5 @@
 """MariaDB's fence in front of the DBA's own init_connect."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT, fenced, own_statements, wants_scheduler

@@ -1,7 +1,5 @@
 """A candidate's GTIDs tell a copy of the source from a server of another topology."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.gtid import GtidSet

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.constants import Flavor

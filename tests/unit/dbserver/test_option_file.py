@@ -1,7 +1,5 @@
 """The DBA's login, as read from a MySQL option file."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which settings for parallel apply each release gets, and which values of the DBA's stay."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.dialect import Dialect

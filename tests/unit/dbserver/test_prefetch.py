@@ -1,7 +1,5 @@
 """Sending the queries of several readers together."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """A replication filter passes as a provider's only if it cannot hide a change of the users' data or accounts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.provider_objects import is_provider_object, provider_patterns

@@ -1,7 +1,5 @@
 """`RawResult` reads the same values however the network cuts a reply, and whatever the length of a row."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A candidate's settings that would change what applications do after a failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.session_defaults import differing_session_defaults

@@ -1,7 +1,5 @@
 """The stored form of fingerprints, and the wording of differences."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.dialect import Dialect

@@ -1,7 +1,5 @@
 """A source that disconnects before the TLS handshake."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import struct

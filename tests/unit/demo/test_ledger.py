@@ -1,7 +1,5 @@
 """The clients that record which commits were confirmed."""
 
-from __future__ import annotations
-
 import socket
 
 from kingbus_node.demo.workload.ledger import Ledger

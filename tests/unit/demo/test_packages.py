@@ -1,7 +1,5 @@
 """Debian mirrors are found in any form that apt's configuration may have, and packages are unpacked."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

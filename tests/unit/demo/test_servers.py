@@ -1,7 +1,5 @@
 """Servers are found in the cache or on PATH; otherwise the error says what to install."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`scripts/venv` installs only the missing packages, and only from the places where pip would look."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

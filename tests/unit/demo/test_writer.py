@@ -1,7 +1,5 @@
 """The demo's load adapts to the speed of the replica."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.demo.workload.writer import CURRENT_SECONDS, adapted_rate

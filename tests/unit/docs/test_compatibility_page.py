@@ -1,7 +1,5 @@
 """The version matrix shows exactly the pairs of client and source that were tested."""
 
-from __future__ import annotations
-
 from support.manual.compatibility import render
 
 

@@ -1,7 +1,5 @@
 """The column "restart" of docs/reference/configuration.md, which is generated from the code."""
 
-from __future__ import annotations
-
 import re
 
 from support import golden

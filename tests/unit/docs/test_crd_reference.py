@@ -1,7 +1,5 @@
 """Generate docs/reference/crd.md from the CRD, and check that the page is current."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The table of exit codes agrees with the commands and their help texts."""
 
-from __future__ import annotations
-
 import re
 
 from support.paths import ROOT

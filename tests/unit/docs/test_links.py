@@ -1,7 +1,5 @@
 """Links resolve: those in Markdown, and those that alerts, messages, help texts and comments make to the manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`make help` and its groups list every target, and the targets' modules can be imported."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The manual stays readable in an editor and complete in its navigation, and the README agrees with it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The comparison of the manual's output with a real run ignores what varies, and nothing else."""
 
-from __future__ import annotations
-
 import pytest
 from support import golden, outputs
 from support.outputs import Output

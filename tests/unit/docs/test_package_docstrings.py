@@ -1,7 +1,5 @@
 """The docstrings of packages are the map of the code, so the modules and paths that they name must exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

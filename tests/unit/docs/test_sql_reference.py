@@ -1,7 +1,5 @@
 """Generate docs/reference/sql.md from the SQL code's tables, and run each of its examples."""
 
-from __future__ import annotations
-
 import textwrap
 import typing
 

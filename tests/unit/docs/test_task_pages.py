@@ -1,7 +1,5 @@
 """Task pages have the same parts in the same order, and all output in the manual comes from a test."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

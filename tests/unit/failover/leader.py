@@ -3,8 +3,6 @@
 Decisions are tested from the values in `observations`. This is for the order in which the leader reads and acts.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Observations built from plain values."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.binlog.constants import Flavor

@@ -1,7 +1,5 @@
 """Which candidate replaces the source, and what status says about that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What the leader does to the managed servers, decided from one observation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Candidates that may lack rows, and other states of a server that matter only at the next promotion or restart."""
 
-from __future__ import annotations
-
 import re
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What the leader does about a drained server."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

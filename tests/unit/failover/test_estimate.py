@@ -1,7 +1,5 @@
 """How long a failover would take, from a candidate's backlog and the rate at which it applies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

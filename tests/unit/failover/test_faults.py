@@ -1,7 +1,5 @@
 """When the source counts as failed, loses its route, and is replaced."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

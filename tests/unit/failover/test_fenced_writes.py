@@ -1,7 +1,5 @@
 """When the leader holds the commits on a fenced MariaDB server."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A filtered replica is no candidate, and its account is never given to another server."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

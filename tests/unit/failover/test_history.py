@@ -1,7 +1,5 @@
 """The record of the last failover, whichever leader begins, finishes or abandons a promotion."""
 
-from __future__ import annotations
-
 import pytest
 from unit.failover.observations import observation
 

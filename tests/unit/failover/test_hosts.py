@@ -1,7 +1,5 @@
 """Which nodes and servers share a host, from what is stated and what is observed."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.api.placement import Place

@@ -1,7 +1,5 @@
 """A server is changed, or gets a route, only once it is known to be this cluster's."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

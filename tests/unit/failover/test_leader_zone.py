@@ -1,7 +1,5 @@
 """When the leadership moves to the source's zone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A candidate that could not reconnect does not protect the source, but can still be promoted."""
 
-from __future__ import annotations
-
 import pytest
 from unit.failover.observations import (
     DB1,

@@ -1,7 +1,5 @@
 """A replica is accused of lacking a database only if no order of polls and statements can explain that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

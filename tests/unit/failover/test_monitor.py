@@ -1,7 +1,5 @@
 """What the poller records with each poll."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Each flaw of a server or of the cluster is enough, by itself, to stop a promotion, and is named."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

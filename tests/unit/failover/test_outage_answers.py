@@ -1,7 +1,5 @@
 """What counts as evidence that the source has left its address, also among nodes of different releases."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from concurrent.futures import Future

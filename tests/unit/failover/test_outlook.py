@@ -1,7 +1,5 @@
 """What status says about each managed server, and about the failover of a source that is failing."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """When parallel apply puts a replica in doubt, which settings the leader ends, and what status says."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

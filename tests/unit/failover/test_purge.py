@@ -1,7 +1,5 @@
 """Which of a server's own binlog files may be purged. The log has the first ten transactions of DB1."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Applied lag, the replicas that take reads, and servers that are listed for reads only."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

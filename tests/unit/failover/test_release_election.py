@@ -1,7 +1,5 @@
 """A node of a deleted cluster is elected just after the leader has released the source and exited."""
 
-from __future__ import annotations
-
 import threading
 import time
 from types import SimpleNamespace

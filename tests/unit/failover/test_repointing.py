@@ -1,7 +1,5 @@
 """Which replicas Kingbus repoints, where to, and with which settings a server rejoins."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace

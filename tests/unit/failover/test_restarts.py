@@ -1,7 +1,5 @@
 """Which MySQL servers count as restarted unfenced, given what this release or an earlier one has recorded."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

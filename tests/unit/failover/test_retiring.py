@@ -1,7 +1,5 @@
 """A server that is removed from the leader's configuration while the leader is about to act on it."""
 
-from __future__ import annotations
-
 import pytest
 from unit.failover.leader import Leader
 from unit.failover.observations import DB1, DB2, DB3, UUID2, WRITABLE, replica_status, source_status

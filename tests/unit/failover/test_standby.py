@@ -1,7 +1,5 @@
 """The evidence on which a standby takes over, and which of the file and the log decides that it is one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

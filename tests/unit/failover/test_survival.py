@@ -1,7 +1,5 @@
 """Which losses a cluster survives, and how the status says so."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

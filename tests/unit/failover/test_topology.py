@@ -1,7 +1,5 @@
 """The leader's observations while servers change, and the second poll before it changes one."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Only `Topology` writes its own fields. Several threads share it, so each change needs a method that says when."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

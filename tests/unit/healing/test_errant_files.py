@@ -1,7 +1,5 @@
 """The files of errant transactions are bounded, and come back whole from the archive."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from unittest.mock import MagicMock

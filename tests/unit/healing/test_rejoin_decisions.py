@@ -1,7 +1,5 @@
 """Whether a former source rejoins, decided from one observation. DB2 is the former source."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

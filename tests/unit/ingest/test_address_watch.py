@@ -1,7 +1,5 @@
 """When the reader follows the source's address to another server, and when it stays."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from dataclasses import dataclass

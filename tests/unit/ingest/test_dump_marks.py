@@ -1,7 +1,5 @@
 """After an upgrade, the unmarked dump of an earlier release must not pass for another semi-sync replica."""
 
-from __future__ import annotations
-
 from kingbus_node.ingest.dump_marks import LINGER, DumpMarks
 from kingbus_node.store.metadata import Metadata
 

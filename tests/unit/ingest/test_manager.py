@@ -1,7 +1,5 @@
 """The ingest manager runs the source reader on the leader, and stops all of its work when leadership is lost."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The nodes' Kubernetes client does not wait for an API server that has lost power."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from http.server import HTTPServer

@@ -1,7 +1,5 @@
 """The sources whose address a Service may keep for a moment after a crash."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader Service selects the leader of the highest term, in any order of events."""
 
-from __future__ import annotations
-
 import copy
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The preStop hook transfers leadership and waits for the Service to follow. No error keeps the pod from stopping."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Shortcuts for calling the operator's manifest builders."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from unit.operator.model import desired

@@ -1,7 +1,5 @@
 """A model of a cluster with failover, whose leader reports what a test tells it to."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from unit.operator.model import Model, desired, spec

@@ -1,7 +1,5 @@
 """Fake Kubernetes API servers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Mapping

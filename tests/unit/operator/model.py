@@ -4,8 +4,6 @@ It asserts the operator's invariants: the quorum is kept, and there is only one 
 a test or a search for counterexamples decides the order of events.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import hashlib

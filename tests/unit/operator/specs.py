@@ -1,7 +1,5 @@
 """Sections of a BinlogCluster's spec that several tests use."""
 
-from __future__ import annotations
-
 ARCHIVE = {
     "url": "gs://binlogs/orders",
     "credentialsSecretRef": {"name": "account"},

@@ -1,7 +1,5 @@
 """Shortcuts for computing and reading a BinlogCluster's status."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from unit.operator.model import Model

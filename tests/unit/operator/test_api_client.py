@@ -1,7 +1,5 @@
 """The operator's Kubernetes client: authentication, and the handling of errors and bad responses."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import itertools

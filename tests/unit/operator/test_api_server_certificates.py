@@ -1,7 +1,5 @@
 """Node, operator and kopf accept an API server whose CA has no key identifier, and still verify it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading
@@ -42,15 +40,7 @@ def write_certificates(directory):
 
 @pytest.fixture
 def port(tmp_path, monkeypatch):
-    """Serve HTTPS, and give older Pythons the default verification flags of 3.13."""
-    default = ssl.create_default_context
-
-    def strict(*args, **kwargs):
-        context = default(*args, **kwargs)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
+    """Serve HTTPS."""
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     write_certificates(tmp_path / "own")
     write_certificates(tmp_path / "other")

@@ -1,7 +1,5 @@
 """``spec.archive.backups``: the CronJob, and the last backup in the status."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Bootstrap is recorded first and happens once. Losing volumes never leads to a second cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace

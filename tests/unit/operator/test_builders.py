@@ -1,7 +1,5 @@
 """The manifests that the operator builds: node configuration, pod template, Services, RBAC and monitoring."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

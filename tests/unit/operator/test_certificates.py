@@ -1,7 +1,5 @@
 """The operator's own CA: certificates are renewed in time, and pods can verify each other throughout a rotation."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

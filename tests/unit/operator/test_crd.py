@@ -1,7 +1,5 @@
 """The CustomResourceDefinition is generated from the model, and has a structural schema."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A dead former source degrades the nodes' health. The operator shows that, and keeps working."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from unit.operator.model import Model, desired, spec

@@ -3,8 +3,6 @@
 Following that advice literally, and doing nothing else, recovers the cluster and never causes a split brain.
 """
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """Manifest comparison treats resource quantities as numbers, and digests that look like numbers as text."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """When the operator starts the Job that fills an empty server, and what it reports."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

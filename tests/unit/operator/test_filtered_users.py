@@ -1,7 +1,5 @@
 """`spec.access.users[].tables` and `uncompressEvents`: the users file, and that no pod serves a user unfiltered."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A cluster that is created beside another cluster's archive."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

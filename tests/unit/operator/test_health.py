@@ -1,7 +1,5 @@
 """The operator's health and metrics port answers probes, whatever other clients do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """A new cluster gets the initial storage class and node selector. An existing one keeps its volumes and its hosts."""
 
-from __future__ import annotations
-
 from unit.operator.model import Model, desired
 
 from kingbus_operator.planning.actions import RestartPod

@@ -1,7 +1,5 @@
 """An operator releases its Lease on shutdown, even if its own renewal or another writer races with the release."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable

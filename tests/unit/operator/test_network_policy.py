@@ -1,7 +1,5 @@
 """Whom the cluster's NetworkPolicy admits to which port, by the rules of Kubernetes' documentation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The operator's node client against the real admin API, with certificates that the operator issues."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

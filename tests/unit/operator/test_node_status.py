@@ -1,7 +1,5 @@
 """The operator reads the status of any release, and a malformed field costs only that field."""
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

@@ -1,7 +1,5 @@
 """How the operator builds its observation from the API server's objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

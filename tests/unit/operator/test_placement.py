@@ -1,7 +1,5 @@
 """The operator tells the leader where the pods run, and its status says what the cluster survives."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The planner keeps a quorum, disrupts one pod at a time, followers first, and does nothing once converged."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`spec.access.users[].queryAs`: the users file, the mounted password, and the accounts that are refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The work queue: one reconcile at a time for each cluster, retries after failures, and no work on a standby."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

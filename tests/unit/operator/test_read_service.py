@@ -1,7 +1,5 @@
 """The Service for reads keeps no addresses that its leader does not check."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Each automatic rejoin, refusal and file of errant transactions gets one Event."""
 
-from __future__ import annotations
-
 from unit.operator.model import spec
 
 from kingbus_operator.api.status import Status

@@ -1,7 +1,5 @@
 """Pods get a change of the failover settings by a reload if their nodes can, and otherwise by a restart."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 
 import pytest

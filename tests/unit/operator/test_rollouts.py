@@ -1,7 +1,5 @@
 """What the status and the Events tell a tool or a person who has changed the spec, and waits for the result."""
 
-from __future__ import annotations
-
 import pytest
 from unit.operator.failover_model import DB, DB2, FailoverCluster, server
 from unit.operator.model import running

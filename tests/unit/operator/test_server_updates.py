@@ -1,7 +1,5 @@
 """The order in which the operator restarts the database servers, and what makes it wait."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace

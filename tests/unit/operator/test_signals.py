@@ -1,7 +1,5 @@
 """The operator process shuts down cleanly on a signal, even while the API server rejects its requests."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

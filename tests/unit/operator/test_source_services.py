@@ -1,7 +1,5 @@
 """The condition SourceRoutable reports Services of the source that do not work with failover."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

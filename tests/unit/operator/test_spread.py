@@ -1,7 +1,5 @@
 """``spread: Required`` gives each pod of a new cluster its own host, and leaves none of an existing one pending."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

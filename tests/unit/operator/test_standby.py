@@ -1,7 +1,5 @@
 """The operator's part in a standby cluster: its file and Jobs, its bootstrap, and its conditions."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import asdict, replace
 

@@ -1,7 +1,5 @@
 """The BinlogCluster's status conditions, and the Events that report each change once."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """With failover, a spec that leaves out the current source is an error, and moves nothing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Rolling updates caused by an operator upgrade: maintenance windows, approval and the concurrency limit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast

@@ -3,8 +3,6 @@
 `data/released-crd.yaml` is the previous release's CRD; scripts/release/README.md says when to replace it.
 """
 
-from __future__ import annotations
-
 import copy
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """kopf's part in the operator, against a server that knows only the requests of a watch."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

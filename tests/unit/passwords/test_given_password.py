@@ -1,7 +1,5 @@
 """The password files that `kingbus users add` and `kingbus passwords rotate` take."""
 
-from __future__ import annotations
-
 import pytest
 from support.errors import refused
 

@@ -1,7 +1,5 @@
 """Which secrets a directory has, and the order of their change, with nodes that only record what they are given."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

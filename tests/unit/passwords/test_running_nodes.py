@@ -1,7 +1,5 @@
 """How a change of secrets asks the nodes for their readers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from kingbus_node.api.connection import NoResponseError

@@ -1,7 +1,5 @@
 """Nodes accept the old and the new secret while it is being changed, and only then."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

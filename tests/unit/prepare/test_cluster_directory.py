@@ -1,7 +1,5 @@
 """The layout of a cluster's directory: edits of the shared files and of the hosts' copies, and commands' changes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os
@@ -313,7 +311,7 @@ def test_merge_can_be_killed_at_every_rename(cluster, tmp_path, monkeypatch, scr
             try:
                 ClusterFiles(directory).write()
                 break
-            except (StopIteration, RuntimeError):  # the latter from within a generator
+            except StopIteration, RuntimeError:  # the latter from within a generator
                 pass
         merge(run(directory, afterwards))
         assert (scrub_days(directory), texts(directory, "repl.password")) == (days, [password] * 4)

@@ -1,7 +1,5 @@
 """Turning GTIDs on logs in only to the replicas that the user has named."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas

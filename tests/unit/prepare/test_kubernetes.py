@@ -1,7 +1,5 @@
 """A BinlogCluster that ``prepare`` did not write gives ``kubectl kingbus candidates`` the settings of its pods."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import hashlib

@@ -1,7 +1,5 @@
 """The edits of a candidate's zone, priority and manual-only in a cluster's directory."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import MagicMock
 

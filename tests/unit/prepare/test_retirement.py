@@ -1,7 +1,5 @@
 """The edit of the configuration with which ``kingbus candidates retire`` ends."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.jobs.changes.candidates.retired_server import remove_server

@@ -1,7 +1,5 @@
 """A command's edit of a YAML file keeps what people have written around the values."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml

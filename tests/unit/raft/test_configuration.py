@@ -1,7 +1,5 @@
 """The Raft membership configuration as stored in the log, and its list of retired voter incarnations."""
 
-from __future__ import annotations
-
 import struct
 
 from kingbus_node.raft.configuration import MAX_RETIRED, Configuration, Member, MemberRole

@@ -1,7 +1,5 @@
 """A node that is assigned to a cluster takes no part in another one, whatever its data directory holds."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.kube.api import expected_cluster

@@ -1,7 +1,5 @@
 """What the pace meter tells the core. `simulation.slow_nodes` tests what the leader does with it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.raft.messages import MAX_NUMBER

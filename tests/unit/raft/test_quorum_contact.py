@@ -4,8 +4,6 @@ A node may underestimate that time but must never overestimate it. The read leas
 ordinary leader change.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

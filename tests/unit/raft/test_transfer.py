@@ -1,7 +1,5 @@
 """A leadership transfer that is requested before a new leader has heard from its target, in virtual time."""
 
-from __future__ import annotations
-
 import pytest
 from simulation.world import World
 

@@ -1,7 +1,5 @@
 """Archived logs of real events with known GTIDs and commit times, for restore tests."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 import tempfile

@@ -1,7 +1,5 @@
 """Statements that create tables, and the foreign keys, triggers and functions that connect them."""
 
-from __future__ import annotations
-
 TABLES = [f"CREATE TABLE {name} (id INT PRIMARY KEY)" for name in "tabc"]
 FUNCTION = "CREATE FUNCTION f() RETURNS INT BEGIN {}; RETURN 1; END"
 

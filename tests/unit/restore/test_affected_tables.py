@@ -1,7 +1,5 @@
 """The tables that a mistake may have changed, and the DDL that only removes rows."""
 
-from __future__ import annotations
-
 import pytest
 from unit.restore.statements import FUNCTION, TABLES, key, trigger
 

@@ -1,7 +1,5 @@
 """Bootstrapping from an archive, wherever the archive ends and whenever the node crashes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The statements that number a table's rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.jobs.recovery.restore.caveats import numbered_table

@@ -1,7 +1,5 @@
 """Objects in cold storage stop only a restore that needs them, and the error names the object to thaw."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

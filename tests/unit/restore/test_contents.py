@@ -1,7 +1,5 @@
 """The state from which ``restore --into`` begins or resumes, from plain values."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

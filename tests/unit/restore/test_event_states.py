@@ -1,7 +1,5 @@
 """The status that scheduled events had on the source, as read from its statements."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The script of ``restore --sql`` is frozen: it stays, byte for byte, what the files in scripts/ have."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

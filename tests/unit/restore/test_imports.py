@@ -1,7 +1,5 @@
 """GTIDs that the source gained without a binlog end a restorable range, and a restore past them demands them."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

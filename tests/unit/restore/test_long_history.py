@@ -1,7 +1,5 @@
 """A restore lists only the newest binlog files, and finds older ones, and gaps among them, when it needs them."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

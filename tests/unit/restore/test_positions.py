@@ -1,7 +1,5 @@
 """Restore targets in an archive whose transactions have no GTIDs."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

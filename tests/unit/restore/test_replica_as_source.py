@@ -1,7 +1,5 @@
 """If the source is a replica, a target time still means the application's commit time, or is refused."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

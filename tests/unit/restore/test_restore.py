@@ -1,7 +1,5 @@
 """For any log and target, point-in-time recovery stops where a linear scan of the transactions would."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

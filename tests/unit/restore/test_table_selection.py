@@ -1,7 +1,5 @@
 """The tables that ``restore --table`` needs besides the chosen ones, from statements and row changes."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 from support.errors import refused

@@ -1,7 +1,5 @@
 """A real log with a retention controller, on a fake single-node cluster."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Retention on a node: what it purges, what it reports, and what it keeps for replicas."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

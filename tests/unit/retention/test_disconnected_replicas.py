@@ -1,7 +1,5 @@
 """Which disconnected readers hold back retention, and the warning before they lose their binlogs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.api.replicas import ReaderAtRisk

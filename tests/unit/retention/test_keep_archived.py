@@ -1,7 +1,5 @@
 """`binlogs purge --keep-archived` deletes local segments only, and only those that the archive has."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

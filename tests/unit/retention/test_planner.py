@@ -1,7 +1,5 @@
 """Purge planning must keep working while the disk is full."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The retention policy: what is purged, and what must be kept."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The GTIDs that a server has after a rewind or a copy."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.gtid import GtidSet

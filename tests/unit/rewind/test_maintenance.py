@@ -1,7 +1,5 @@
 """Which logged statements a rewind may leave in effect, because they change no data."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

@@ -1,7 +1,5 @@
 """The phase from which an interrupted rewind or rebuild continues, and the stored form of its record."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.mariadb import MariadbState

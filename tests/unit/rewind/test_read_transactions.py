@@ -1,7 +1,5 @@
 """Transactions are read from the events of real servers, described, and refused where the events alone decide that."""
 
-from __future__ import annotations
-
 import pytest
 from support.binlogs import captured
 from support.binlogs.make import Maker

@@ -1,7 +1,5 @@
 """Builds row events, and searches them."""
 
-from __future__ import annotations
-
 import struct
 
 from support.binlogs.make import Maker

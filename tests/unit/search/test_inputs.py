@@ -1,7 +1,5 @@
 """``kingbus binlogs search`` on archives and nodes whose binlogs have gaps, and its usage errors."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The search on built and captured events: any chunks, bounded memory, damage, XA and the ends of the range."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 import zlib

@@ -1,7 +1,5 @@
 """The search joins MariaDB's fragmented row events, and skips no event that it cannot read without saying so."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from contextlib import closing

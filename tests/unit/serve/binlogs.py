@@ -1,7 +1,5 @@
 """Imports binlog files into a log."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An in-process server that runs sessions in threads behind a real port, and clients for it."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import ssl

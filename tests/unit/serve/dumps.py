@@ -1,7 +1,5 @@
 """Runs dumps without a server: from a log, over a socket pair, in a thread."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Fakes of the log and of the other connections, with fixed answers for SQL and session tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 

@@ -1,9 +1,8 @@
 """Logs of row transactions for a filtered user, and a short notation for the events that it receives."""
 
-from __future__ import annotations
-
 import struct
 import zlib
+from compression import zstd
 from contextlib import contextmanager
 
 from support.binlogs.make import Maker
@@ -16,7 +15,6 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.event import Query
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.store.source_variables import SourceVariables
-from kingbus_node.util.zstd import zstd
 
 SECRET = b"SECRET"
 SHOP = TableFilter(("shop.*",), ("shop.cards",))

@@ -1,7 +1,5 @@
 """A served log that grows while dumps follow it."""
 
-from __future__ import annotations
-
 from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import SERVER_ID, ServedLog, with_positions
 

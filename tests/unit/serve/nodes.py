@@ -1,7 +1,5 @@
 """A log, and the supervisor with real serve processes that serve it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

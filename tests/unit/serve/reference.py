@@ -5,8 +5,6 @@ check_slave_start_position, gtid_find_binlog_file and contains_all_slave_gtid (s
 behaviour, without regard for speed.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Kinds of clients, as the arguments of `ServedLog.start`, and the ways in which a log passes to another source."""
 
-from __future__ import annotations
-
 from unit.serve.binlogs import events_of
 from unit.serve.dumps import CAPABLE
 from unit.serve.growing_log import MAKER

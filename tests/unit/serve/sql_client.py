@@ -1,7 +1,5 @@
 """A client of the SQL layer that needs no socket."""
 
-from __future__ import annotations
-
 import pytest
 from unit.serve.fakes import FakeNeighbours, FakeView
 

@@ -1,7 +1,5 @@
 """The decision whether a filtered user's account on the source could read the binlog, from rows of SHOW GRANTS."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.dbserver.dialect import Dialect

@@ -1,7 +1,5 @@
 """The catch-up limiter: only one dump reads at a time, and a hung dump blocks no other."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor

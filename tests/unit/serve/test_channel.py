@@ -1,7 +1,5 @@
 """A client connection's socket: large sends, slow and disconnected peers, TLS, and unread input."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """The supervisor's connection table."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a pass-through user's non-blocking dump may end, in virtual time."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """GTID filtering: a dump skips the replica's transactions as a real source does, for any entry and block size."""
 
-from __future__ import annotations
-
 import struct
 import tempfile
 from collections.abc import Iterator

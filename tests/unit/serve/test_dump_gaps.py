@@ -1,7 +1,5 @@
 """Binlog files with gaps, as a source sends them after a failover: file/position replicas must stay in step."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """For a tool, a file's header and its transactions add up to all that was executed, also if the file has a gap."""
 
-from __future__ import annotations
-
 import pytest
 from support.binlogs.make import Maker
 from unit.serve.dumps import CAPABLE, ServedLog, by_position, with_positions

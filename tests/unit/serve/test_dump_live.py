@@ -1,7 +1,5 @@
 """A dump at the end of the log: wake-ups, heartbeats while idle, and the ways in which it ends."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """The order of a dump's packets: what comes first, what comes between files, and which bytes are changed."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from collections.abc import Iterator

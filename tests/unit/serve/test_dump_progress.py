@@ -1,7 +1,5 @@
 """The progress that a dump reports, and how it ends in the middle of an event."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

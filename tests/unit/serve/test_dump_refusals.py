@@ -3,8 +3,6 @@
 The messages were captured from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A semi-sync replica gets the same events with the semi-sync header, and its acknowledgements are recorded."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The shared send loop: dumps that have caught up get the same stream from it as from their own threads."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The signals that each kind of reader gets where the log passes to a new or restarted source."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """What a dump sends to a user with a table filter."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Within one dump, a table id never comes to mean another table, whichever client reads it."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,8 +1,7 @@
 """What a dump sends in place of compressed events."""
 
-from __future__ import annotations
-
 import tracemalloc
+from compression import zstd
 
 import pytest
 from support.binlogs import captured
@@ -31,7 +30,6 @@ from kingbus_node.binlog.event import Rotate
 from kingbus_node.binlog.filtering.events import UNCOMPRESSED_TYPES
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
 from kingbus_node.binlog.table_map import DEFINITION_AT, TableMap
-from kingbus_node.util.zstd import zstd
 
 UNCOMPRESS = {"uncompress_events": True, "client_name": "pymysql", "user": "cdc"}
 ORDER = ["GTID", "BEGIN", "map shop.orders", "rows shop.orders end", "XID"]

@@ -1,7 +1,5 @@
 """Table filters in the users file. No mistake in it may leave a user with all tables."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.filtering.tables import TableFilter

@@ -1,7 +1,5 @@
 """Keys and certificates generated at first start: validity, persistence, permissions, repair and reload."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import logging

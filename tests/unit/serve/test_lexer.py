@@ -1,7 +1,5 @@
 """The SQL lexer: tokens as MySQL's manual defines them, and bounded cost for hostile statements."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """Limits on what a client may request or store, and the errors that a real server returns for them."""
 
-from __future__ import annotations
-
 import pytest
 from unit.serve.sql_client import Connection
 

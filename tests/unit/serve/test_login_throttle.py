@@ -1,7 +1,5 @@
 """Login throttling: repeated failures are delayed and rarely logged; an occasional typo costs nothing."""
 
-from __future__ import annotations
-
 from kingbus_node.serve.login_throttle import FREE_FAILURES, LoginThrottle
 
 

@@ -1,7 +1,5 @@
 """The view of the log that SQL statements use, tested on binlogs captured from real servers."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator

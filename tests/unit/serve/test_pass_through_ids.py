@@ -1,7 +1,5 @@
 """Which connection a KILL means, if its number is in use more than once."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.serve.connection_info import SourceSession

@@ -1,7 +1,5 @@
 """Where pass-through sessions connect."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """Which pass-through sessions a new connection to the source can continue, and how long they wait for one."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.serve.passthrough.effects import Effect, effect_of

@@ -1,7 +1,5 @@
 """Which side answers a statement of a pass-through session."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.serve.passthrough.scan import Syntax

@@ -1,7 +1,5 @@
 """The read lease: a node serves while it is caught up with a quorum, and for a bounded time afterwards."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

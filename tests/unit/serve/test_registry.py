@@ -1,7 +1,5 @@
 """A worker's dump registry: detecting duplicate replicas, and stopping and waking dumps."""
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A replica ahead of the log waits or is asked to retry. It is refused only if the data can no longer arrive."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.serve.dump import replica_ahead as dump_replica_ahead

@@ -1,7 +1,5 @@
 """The file that persists connected and disconnected replicas."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Client sessions from greeting to close, with a real client library and with clients that violate the protocol."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct
@@ -748,7 +746,7 @@ def test_server_survives_arbitrary_packets(keys: Keys, packets: list[bytes], log
                         client.sock.sendall(packet)
                 while True:
                     client.packet()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             pass
         assert server.logins[:1] == ["repl"] * logged_in
         server.use_long_timeouts()

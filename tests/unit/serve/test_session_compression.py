@@ -1,7 +1,5 @@
 """Protocol compression in a session: what is offered, what is negotiated, and what is refused as MySQL does."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager

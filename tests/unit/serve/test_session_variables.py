@@ -1,7 +1,5 @@
 """A session gets the source's variables, and what it sets is honoured or refused."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """SQL statements and their results: those captured from replicas and tools of both flavours, and those of DBAs."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A node knows which connected replicas could not log in again, and tells the leader."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

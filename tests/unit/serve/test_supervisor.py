@@ -1,7 +1,5 @@
 """The supervisor with real serve processes: connection dispatch, worker restarts and shutdown."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

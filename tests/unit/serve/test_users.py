@@ -1,7 +1,5 @@
 """The users file: its syntax, its error messages, and reloading."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

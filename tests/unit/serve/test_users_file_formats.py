@@ -1,7 +1,5 @@
 """Users and password files as editors save them. No mistake in them may open an account or widen its privileges."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 

@@ -1,7 +1,5 @@
 """A worker, run in the test process: a failure on one connection does not affect the others."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """A serve process runs its module as a script, where ``__name__`` is not the module's name."""
 
-from __future__ import annotations
-
 import runpy
 
 from kingbus_node.serve import worker

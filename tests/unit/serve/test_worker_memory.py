@@ -1,7 +1,5 @@
 """A serve process stays within its memory limit whatever clients do. Measured on the real process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path

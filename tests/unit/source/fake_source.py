@@ -3,8 +3,6 @@
 It produces faults that a real server cannot produce on demand: no response, a refusal, or an invalid reply.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

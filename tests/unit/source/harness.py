@@ -4,8 +4,6 @@
 to a real `LogState`, which rejects invalid sequences.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

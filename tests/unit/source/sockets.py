@@ -1,7 +1,5 @@
 """Simulates a host without IPv6, on which every name resolves to both an IPv4 and an IPv6 address."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

@@ -4,8 +4,6 @@ It follows the behavior captured from MySQL 9.7.4 and MariaDB 10.11 (start posit
 errors). It has no handshake: `dump` takes an encoded command and returns events.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 import uuid

@@ -1,7 +1,5 @@
 """The monitor goes on when one of its own queries hangs, which a real server does not do on demand."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Whether commits move, from samples that are one second apart."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Compression on source connections: negotiation, arbitrary read sizes and invalid data."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import tracemalloc

@@ -1,7 +1,5 @@
 """Framing gives the stored form of packets for any read size, with and without semi-sync."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """For any corrupt stream, the reader raises a clear error and writes no wrong bytes to the log."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

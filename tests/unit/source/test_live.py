@@ -1,7 +1,5 @@
 """The live path: what it reads from the socket, and when it acknowledges."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor

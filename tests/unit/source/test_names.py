@@ -1,7 +1,5 @@
 """The order of binlog file names, and the names that replicas see."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

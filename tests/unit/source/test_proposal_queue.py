@@ -1,7 +1,5 @@
 """The proposal queue keeps the order, proposes large batches in its own thread, and loses nothing."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The source reader thread: states, refused sources, reconnects and semi-sync acknowledgements."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

@@ -1,7 +1,5 @@
 """After a disconnect anywhere in a dump, the log stays a byte-exact copy of the binlogs or the source is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The scalar parser of the live path gives the same entries, acknowledgements and errors as the vectorised one."""
 
-from __future__ import annotations
-
 from itertools import accumulate, chain, cycle
 
 import pytest

@@ -1,7 +1,5 @@
 """Source settings in the cluster metadata: initialized once, changed by proposals, without secrets."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The record of where a MariaDB log's statements end, and what commands conclude from it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

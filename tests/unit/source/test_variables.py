@@ -1,7 +1,5 @@
 """What the log stores of a source's variables, and when it is written."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.ingest.source_poll import ChangeDetector

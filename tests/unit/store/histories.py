@@ -1,7 +1,5 @@
 """Random log histories, with leader changes and crashes, and what a reader must get from them."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Simulates a process crash at any system call that changes files."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

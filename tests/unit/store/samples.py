@@ -1,7 +1,5 @@
 """Builds realistic entries: events of chosen sizes, with packets, positions and GTIDs."""
 
-from __future__ import annotations
-
 import struct
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence

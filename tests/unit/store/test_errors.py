@@ -1,7 +1,5 @@
 """The advice in the store's error messages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The byte layout of every file, as docs/contributing/file-formats.md specifies it. `test_entry` covers entries."""
 
-from __future__ import annotations
-
 import os
 import struct
 import zlib

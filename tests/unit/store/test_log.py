@@ -1,7 +1,5 @@
 """The writer: append, commit, roll, truncate and purge."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import os

@@ -1,7 +1,5 @@
 """The typed cluster metadata reads what the releases stored, and writes the same JSON."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

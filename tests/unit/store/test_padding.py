@@ -1,7 +1,5 @@
 """The zeros ahead of the last entry: they save a metadata write per sync, and change nothing else."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

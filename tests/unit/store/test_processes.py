@@ -1,7 +1,5 @@
 """One process writes while others read, as the serve workers do."""
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from multiprocessing.connection import Connection

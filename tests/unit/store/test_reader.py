@@ -1,7 +1,5 @@
 """Readers: blocks, source files, positions, GTID sets, following a writer."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from functools import partial

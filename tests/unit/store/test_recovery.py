@@ -1,7 +1,5 @@
 """Opening a log after a crash, a torn write, a disk failure or corruption."""
 
-from __future__ import annotations
-
 import errno
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Every kind of corruption is detected and repaired from another log, and is never served in the meantime."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

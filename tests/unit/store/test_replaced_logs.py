@@ -1,7 +1,5 @@
 """Readers of a log that is purged or replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A replay applies runs of small transactions at once, with the result of applying each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace

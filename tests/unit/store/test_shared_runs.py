@@ -1,7 +1,5 @@
 """Cursors that share verified runs return the same as cursors that read alone, and never anything corrupt."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

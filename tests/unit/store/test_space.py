@@ -1,7 +1,5 @@
 """When writing stops for lack of disk space, and when it resumes."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

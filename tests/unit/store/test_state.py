@@ -1,7 +1,5 @@
 """The state that results from applying entries."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

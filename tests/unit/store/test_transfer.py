@@ -1,7 +1,5 @@
 """Copying a log segment by segment, and installing the copy."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Verification finds every kind of corruption, and reports nothing for an intact log."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import json

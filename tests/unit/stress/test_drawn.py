@@ -1,7 +1,5 @@
 """The draws of ``make failover ARGS=--random``, and how it reads advice."""
 
-from __future__ import annotations
-
 import itertools
 
 from stress.drawn.draw import draw, known_fault

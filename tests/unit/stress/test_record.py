@@ -1,7 +1,5 @@
 """Comparing a replica's rows with the transaction outcomes that clients saw."""
 
-from __future__ import annotations
-
 import pytest
 from stress.chaos.record import Counts, Outcome, Row, Transaction, compare
 

@@ -1,7 +1,5 @@
 """The DDL after which a table's row events no longer fit it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

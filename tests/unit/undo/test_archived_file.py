@@ -1,7 +1,5 @@
 """Reading one file of the archive for an undo."""
 
-from __future__ import annotations
-
 import struct
 
 from kingbus_node.binlog.constants import EventType

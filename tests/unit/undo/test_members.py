@@ -1,7 +1,5 @@
 """The members of an ENUM are known only where the DDL leaves no doubt."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement

@@ -1,7 +1,5 @@
 """The record of an undo stays in the binlogs, where later releases must find it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from hashlib import sha256
 

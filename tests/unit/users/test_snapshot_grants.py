@@ -1,7 +1,5 @@
 """The grants for a table filter reach every table that they can without reaching a hidden one."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter

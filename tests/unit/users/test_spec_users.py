@@ -1,7 +1,5 @@
 """The conversion between a user of ``spec.access.users`` and an item of the users file."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.jobs.cluster_files.spec_users import entry_of, user_of

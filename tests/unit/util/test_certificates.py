@@ -1,7 +1,5 @@
 """Finding the earliest certificate expiry that needs an administrator's attention."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

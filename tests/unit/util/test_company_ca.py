@@ -1,7 +1,5 @@
 """Clients of the admin API accept the same company certificates on every Python, and still verify them."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The channel between the core process and a child."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

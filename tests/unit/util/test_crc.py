@@ -1,7 +1,5 @@
 """The checksum equals zlib's, whichever implementation computes it."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import zlib

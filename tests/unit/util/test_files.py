@@ -1,7 +1,5 @@
 """Files that appear only once they are whole."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.util.files import whole_file

@@ -1,7 +1,5 @@
 """The silence of a peer's host, as real kernels report it."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The listening socket that the Raft, serve and admin ports share."""
 
-from __future__ import annotations
-
 import errno
 import os
 

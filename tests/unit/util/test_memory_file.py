@@ -1,7 +1,5 @@
 """Files in memory, for converted keys and for tables that processes share."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

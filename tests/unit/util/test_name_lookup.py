@@ -1,7 +1,5 @@
 """A lookup that gets no answer does not hold up its caller."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The next item is computed during a block, and at no other time."""
 
-from __future__ import annotations
-
 import sys
 import threading
 

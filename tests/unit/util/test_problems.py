@@ -1,7 +1,5 @@
 """A problem keeps its parts, and its commands stay typed, until it is rendered for a reader."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

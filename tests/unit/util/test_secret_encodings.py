@@ -1,7 +1,5 @@
 """Tokens, passwords, keys and certificates as editors and shells save them."""
 
-from __future__ import annotations
-
 import codecs
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """What is kept of a server's messages. ``integration/dbserver/test_server_text.py`` has those of real servers."""
 
-from __future__ import annotations
-
 import sys
 
 import click

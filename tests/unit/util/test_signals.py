@@ -1,7 +1,5 @@
 """Waiting for a shutdown signal."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

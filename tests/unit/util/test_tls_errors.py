@@ -1,7 +1,5 @@
 """A broken TLS connection must not break the other connections of its thread."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

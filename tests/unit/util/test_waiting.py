@@ -1,7 +1,5 @@
 """The shared wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.util import waiting

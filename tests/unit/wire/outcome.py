@@ -1,7 +1,5 @@
 """A helper for tests with malformed input."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kingbus_node.wire.errors import MySQLError

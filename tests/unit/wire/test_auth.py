@@ -1,7 +1,5 @@
 """Both authentication plugins: hashes that match the real servers', and every path through the exchange."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa

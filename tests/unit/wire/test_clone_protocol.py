@@ -1,7 +1,5 @@
 """The clone protocol, with packets of MySQL 8.4."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.wire import clone

@@ -1,7 +1,5 @@
 """Parsing of commands captured from replicas and tools, and of malformed ones."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

@@ -1,10 +1,9 @@
 """The compressed protocol carries any byte stream, however it is split, and validates every declared length."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zlib
+from compression import zstd
 
 import pytest
 from hypothesis import given
@@ -12,11 +11,6 @@ from hypothesis import strategies as st
 
 from kingbus_node.wire.compression import ZSTD_LEVELS, Algorithm, Compression
 from kingbus_node.wire.errors import MalformedError
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 both = pytest.mark.parametrize("algorithm", list(Algorithm))
 

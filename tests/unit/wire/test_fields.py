@@ -1,7 +1,5 @@
 """Protocol field types: length-encoded integers at their boundaries, strings, and reading past the end."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

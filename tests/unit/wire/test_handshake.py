@@ -1,7 +1,5 @@
 """Server greetings and client handshake responses, as captured from real servers and clients."""
 
-from __future__ import annotations
-
 import functools
 import struct
 

@@ -1,7 +1,5 @@
 """Framing: lengths, sequence numbers, payloads of more than one packet, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The end of a response is found wherever the network cuts the stream. Real responses: test_query_pass_through.py."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Response packets, byte for byte as captured from MySQL 9.7.4."""
 
-from __future__ import annotations
-
 import pytest
 
 from kingbus_node.wire.capabilities import Capability

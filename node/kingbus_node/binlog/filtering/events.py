@@ -3,12 +3,10 @@
 `checksum` says whether the events of the file, and so those that are built, end in a CRC32.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, repeat
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import (
@@ -36,8 +34,8 @@ from kingbus_node.binlog.stream import (
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID
 from kingbus_node.util.crc import crc32
 
-Event: TypeAlias = bytes | LargeEvent
-Placed: TypeAlias = tuple[int, Event]
+type Event = bytes | LargeEvent
+type Placed = tuple[int, Event]
 """An event, after the position from which a dump must start in order to include it."""
 
 FLAGS_AT: Final = TABLE_ID.stop  # of a row event

@@ -5,8 +5,6 @@ and right after it each of its parts, which have the same column types and get n
 same, so the caller also checks that the transaction is that of a non-transactional engine.
 """
 
-from __future__ import annotations
-
 from kingbus_node.binlog.stream import Reader
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID
 

@@ -1,7 +1,5 @@
 """Find what a statement's text refers to: tables, functions and tablespaces. Raises `NotUnderstoodError`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

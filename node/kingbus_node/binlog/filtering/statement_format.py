@@ -8,8 +8,6 @@ dump, unless the filter has `trust_statements`, or something else shows that all
 3. It changes the table in which pt-table-checksum keeps its results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -4,11 +4,9 @@ A statement is sent only in a form that needs nothing that the user was not sent
 holds no rows is withheld if it has no such form. Anything else then stops the dump.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import MAX_STATEMENT, ChangeParser, Statement
 from kingbus_node.binlog.collations import codec_of
@@ -20,7 +18,7 @@ from kingbus_node.binlog.filtering.withheld import Earlier, Withheld, may_send, 
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError
 
-Verdict: TypeAlias = bool | str | bytes
+type Verdict = bool | str | bytes
 """True to send a statement, False to hide it, or the text to send in its place: see `events.with_text`."""
 
 _MAINTENANCE: Final = ("OPTIMIZE", "REPAIR", "ANALYZE")
@@ -36,7 +34,7 @@ def judge_statement(statement: Statement, allowed: AllowedTables, earlier: Earli
     try:
         readings = [_Reading(text, statement, allowed, earlier) for text in statement.readings]
         verdicts = [reading.judge() for reading in readings]
-    except (NotUnderstoodError, RecursionError):
+    except NotUnderstoodError, RecursionError:
         problem = f"is over {MAX_STATEMENT >> 20} MiB long" if statement.truncated else "is not understood"
         raise UnfilterableError(f"has a statement that {problem}, and may use hidden tables") from None
     if all(verdict == verdicts[0] for verdict in verdicts):

@@ -6,8 +6,6 @@
    pattern that matches a table therefore matches its shadow tables too, in `include` and in `exclude`.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Mapping, Sequence

@@ -18,15 +18,13 @@ With a filter:
 8. Nor can it be if it may have written to an allowed table through a hidden MERGE table: see `merge_tables`.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventFlag, EventType, Flavor
@@ -60,7 +58,7 @@ from kingbus_node.binlog.statements import QUERY_HEADER
 from kingbus_node.binlog.stream import MAX_BUFFERED
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
 
-Source: TypeAlias = Callable[[], Iterable[Event]]
+type Source = Callable[[], Iterable[Event]]
 """Returns the stored events of one transaction, each time that it is called."""
 
 
@@ -214,7 +212,7 @@ class Rewriter:
                 return role is Role.MAP and self.allows_map(event)
             statement = Statement.read(content_of(event, checksum))
             return bool(control_statement(event, checksum)) or judge_statement(statement, self.allowed) is True
-        except (UnfilterableError, BinlogError):
+        except UnfilterableError, BinlogError:
             return False
 
     def plan(

@@ -5,12 +5,9 @@ hidden table, or a function, an account, a view or a trigger that was withheld. 
 log counts as present, because a replica may have been loaded with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from kingbus_node.binlog.changed_tables import ChangeParser, Statement
 from kingbus_node.binlog.filtering.references import called_functions, named_tables, tokens_of
@@ -18,8 +15,8 @@ from kingbus_node.binlog.filtering.tables import AllowedTables
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 
-Account: TypeAlias = tuple[str, str]  # the user and the host
-Earlier: TypeAlias = "Callable[[], Withheld]"
+type Account = tuple[str, str]  # the user and the host
+type Earlier = Callable[[], Withheld]
 """Returns what was withheld before the statement that is being judged. It may have to read much of the log."""
 
 

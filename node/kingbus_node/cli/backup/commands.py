@@ -1,7 +1,5 @@
 """``kingbus backup``: stores, lists, verifies, fetches and deletes backups."""
 
-from __future__ import annotations
-
 import click
 
 from kingbus_node.cli.backup.create import create

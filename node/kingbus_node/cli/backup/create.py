@@ -1,7 +1,5 @@
 """``kingbus backup create``: stores a dump, a clone or the output of a command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """``kingbus backup delete``: deletes one backup."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

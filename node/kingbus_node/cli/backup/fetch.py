@@ -1,7 +1,5 @@
 """``kingbus backup fetch``: writes a backup to a file or to the standard output."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kingbus backup list``: shows the backups, and the times that each can restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """``kingbus backup prune``: deletes old backups, and the binlogs that only they needed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

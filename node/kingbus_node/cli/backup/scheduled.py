@@ -1,7 +1,5 @@
 """``kingbus backup scheduled``: the nightly run of kingbus-backup.timer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

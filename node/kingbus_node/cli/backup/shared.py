@@ -1,7 +1,5 @@
 """The job context and the JSON fields that the ``kingbus backup`` commands share."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import asdict

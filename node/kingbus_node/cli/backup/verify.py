@@ -1,7 +1,5 @@
 """``kingbus backup verify``: restores a backup on a spare server, and compares the result."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Prints the plan and the result of ``kingbus backup verify``. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Final

@@ -1,7 +1,5 @@
 """``kingbus binlogs``: lists, decodes, purges and exports the cluster's binlog files."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

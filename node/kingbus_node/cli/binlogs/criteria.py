@@ -1,7 +1,5 @@
 """The options with which ``kingbus binlogs search`` and ``kingbus binlogs undo`` select changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

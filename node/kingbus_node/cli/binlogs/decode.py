@@ -1,7 +1,5 @@
 """Decodes binlog files for ``kingbus binlogs events``. Event names and descriptions match SHOW BINLOG EVENTS."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Downloads binlog files to standard output or a directory, where each is ``<name>.part`` until complete and synced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

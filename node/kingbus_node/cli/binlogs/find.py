@@ -1,7 +1,5 @@
 """``kingbus binlogs find``: finds a binlog position by time or GTID, and prints the command that reads from there."""
 
-from __future__ import annotations
-
 import datetime
 import math
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """The commands with which ``kingbus binlogs search`` tells the user how to recover from the transactions it lists."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import assert_never

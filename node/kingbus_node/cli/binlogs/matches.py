@@ -1,7 +1,5 @@
 """Prints the matches of ``kingbus binlogs search`` as they are found: there may be more than memory holds."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Final, TextIO
 
@@ -38,8 +36,8 @@ class TablePrinter:
                 self._out.write(f"    {as_json(row)}\n")
 
     def _line(self, cells: tuple[str, ...]) -> None:
-        self._widths = list(map(max, self._widths, map(len, cells)))
-        self._out.write("  ".join(map(str.ljust, cells, self._widths)).rstrip() + "\n")
+        self._widths = list(map(max, self._widths, map(len, cells), strict=False))
+        self._out.write("  ".join(map(str.ljust, cells, self._widths, strict=False)).rstrip() + "\n")
 
     def close(self) -> None:
         self._out.flush()

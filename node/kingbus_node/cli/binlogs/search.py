@@ -1,7 +1,5 @@
 """``kingbus binlogs search``: lists the transactions that changed a table, from a cluster or from an archive."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext

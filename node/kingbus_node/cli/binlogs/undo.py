@@ -1,7 +1,5 @@
 """``kingbus binlogs undo``: takes transactions back on the source."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """``kingbus source drain``. It asks the leader, and uses the DBA's login only if the leader cannot do it."""
 
-from __future__ import annotations
-
 import textwrap
 from dataclasses import asdict
 from importlib import resources

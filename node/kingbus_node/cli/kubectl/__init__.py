@@ -11,8 +11,6 @@ Tests: ``tests/unit/cli/test_kubectl.py``, ``tests/unit/cli/test_kubectl_jobs.py
 ``tests/e2e/test_kubectl_plugin.py``.
 """
 
-from __future__ import annotations
-
 from kingbus_node.cli.kubectl.dispatch import complete, main
 
 __all__ = ["complete", "main"]

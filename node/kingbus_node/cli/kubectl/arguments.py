@@ -1,7 +1,5 @@
 """Translates a command line of this machine into the one that means the same in a Job's pod."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path

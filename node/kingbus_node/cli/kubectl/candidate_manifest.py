@@ -1,7 +1,5 @@
 """``candidates add --manifest``: prints the objects that add an empty server, for a cluster that is run from Git."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs ``source restore-accounts``. A release of the chart kingbus-mysql also gets back root and its other accounts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Refuses to change the servers of the chart kingbus-mysql, and names the values that do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Finds the BinlogCluster that a command of the plugin is for."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

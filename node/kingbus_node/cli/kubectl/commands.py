@@ -1,7 +1,5 @@
 """The table of the commands that the plugin treats specially."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

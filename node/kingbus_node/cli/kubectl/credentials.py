@@ -1,7 +1,5 @@
 """The token and the name with which the plugin's user reaches a node's admin API."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -44,7 +42,7 @@ def _read_only(kubectl: Kubectl, pod: str) -> Credentials | None:
     try:
         data = kubectl.get("secret", read_token_secret(cluster))["data"]
         return Credentials(base64.b64decode(data["token"]).decode(), base64.b64decode(data["ca.crt"]).decode())
-    except (KubectlError, KeyError):
+    except KubectlError, KeyError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Parses the plugin's arguments, and decides where each command runs."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Keeps the login from a BinlogCluster's Secret away from the servers of ``source.standby``, which are not its own."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

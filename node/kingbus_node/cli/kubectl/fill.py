@@ -1,7 +1,5 @@
 """Lets ``candidates add``, which changes the BinlogCluster from this machine, fill its server in a Job."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from dataclasses import fields, replace

@@ -4,8 +4,6 @@ A log has only one stream. So the standard output is marked, as are messages to 
 characters, which commands escape in a server's text. Plugins of other releases rely on the marks and the arguments.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import json

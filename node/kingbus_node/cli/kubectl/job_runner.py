@@ -1,7 +1,5 @@
 """Starts a Job with the user's kubectl, follows its log, and deletes it once the user has seen its end."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import itertools
@@ -148,7 +146,7 @@ class JobRunner:
         except CannotStartError:
             self.delete()
             raise
-        except (KeyboardInterrupt, SystemExit, KubectlError):
+        except KeyboardInterrupt, SystemExit, KubectlError:
             print_error(f"The Job {self.name} goes on. Run the same command again to follow it.")
             raise
         self.delete()

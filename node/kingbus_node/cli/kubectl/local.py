@@ -1,7 +1,5 @@
 """Runs a command on this machine, with port-forwards to a pod's admin API and to the servers."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

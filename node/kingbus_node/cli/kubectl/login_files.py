@@ -1,7 +1,5 @@
 """Reads the files of a Job's Secret: the DBA's logins, and the files that they name. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs a long command as a Job, or decides that it has to run on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Builds a command's Job from the cluster's StatefulSet, so that the pod has the nodes' image, settings and rights."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

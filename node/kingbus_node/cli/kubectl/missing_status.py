@@ -1,7 +1,5 @@
 """Finds out why no operator has written a BinlogCluster's status."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError

@@ -1,7 +1,5 @@
 """Port-forwards for ``kubectl kingbus``: to a node's admin API, and to the servers that run in Kubernetes."""
 
-from __future__ import annotations
-
 import collections
 import functools
 import re

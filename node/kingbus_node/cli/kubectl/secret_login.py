@@ -1,7 +1,5 @@
 """Takes the DBA's login from a Secret that the BinlogCluster names. Needs the ``node`` extra."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import tempfile

@@ -1,7 +1,5 @@
 """``kubectl kingbus source switch``, which also changes the BinlogCluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs ``binlogs undo`` on this machine, or as a Job if it needs the archive, which only pods reach."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

@@ -10,8 +10,6 @@ The CA may also sign other certificates, so ``tls.crt``, for ``raft.tls``, has a
 Go programs such as Prometheus cannot parse that usage, so clients get ``server.crt``, which is only for a server.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import os

@@ -9,12 +9,10 @@ Receiving takes linear time however small the pieces are. That matters with TLS,
 receiving thread answers no heartbeats meanwhile.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.incarnation import DurableProgress
@@ -51,7 +49,7 @@ class Pong:
     clock: int
 
 
-Framed: TypeAlias = "Message | Ping | Pong"
+type Framed = Message | Ping | Pong
 
 
 def encode_frame(message: Framed) -> list[Part]:

@@ -3,8 +3,6 @@
 Input from an unauthenticated peer is checked before memory is allocated for it. Bad input ends only that connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -9,8 +9,6 @@ allows rolling upgrades; if there is none, the connection is refused. An older v
 one appends.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import struct

@@ -4,8 +4,6 @@ Memory is bounded: queued entries by Raft's window, and control messages by thei
 loses the link, and catches up after it reconnects.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections import deque
@@ -86,7 +84,7 @@ class Lane:
         while self._queue and not self.blocked:
             try:
                 count = self._send()
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 self.blocked = True
             except OSError:
                 clear_tls_errors()
@@ -134,7 +132,7 @@ class Lane:
         while True:
             try:
                 count = self.connection.recv_into(self._reader.space())
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return []
             except OSError:
                 clear_tls_errors()

@@ -8,8 +8,6 @@ certificate must have every extended key usage of this node's, as well as server
 ``certificates``). The CA's signature and the name suffice only if neither certificate has an extended key usage.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import socket

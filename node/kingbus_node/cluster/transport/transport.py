@@ -11,8 +11,6 @@ Blocking work (DNS, handshakes) runs in separate threads: one per member to dial
 has not been authenticated yet. The latter are limited in number and have a deadline. The loop gets only finished links.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -13,8 +13,6 @@
    certificates are not verified. If they are verified, no login without TLS is attempted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import re
@@ -208,7 +206,7 @@ def parse_keys(text: bytes) -> list[RSAPublicKey]:
     for pem in _PEM.findall(text):
         try:
             key = serialization.load_pem_public_key(pem)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             continue
         if isinstance(key, RSAPublicKey):
             found.append(key)

@@ -5,8 +5,6 @@ Compression is negotiated in the handshake. From the first command on, both dire
 them. At most one compressed and one decompressed packet, of up to 16 MiB each, are kept in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

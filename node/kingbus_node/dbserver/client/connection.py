@@ -9,10 +9,7 @@ The password file is read on every connect, so a new password needs no restart. 
 or a log line.
 """
 
-from __future__ import annotations
-
 import contextlib
-import errno
 import io
 import os
 import select
@@ -155,7 +152,7 @@ class _Decompressed(io.RawIOBase):
     def readinto(self, buffer: WriteableBuffer) -> int | None:
         try:
             return self._stream.receive_into(memoryview(buffer), self._socket.recv_into)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return None
 
 
@@ -786,27 +783,13 @@ def _as_text(row: Sequence[object]) -> Row:
     return tuple(None if value is None else str(value) for value in row)
 
 
-class _TlsSocket(ssl.SSLSocket):
-    """A TLS socket that closes itself if the peer disconnects before the handshake. Python before 3.12 leaks it."""
-
-    def getpeername(self) -> object:
-        try:
-            return super().getpeername()
-        except OSError as error:
-            self.close()
-            raise ConnectionResetError(errno.ECONNRESET, "the connection ended before TLS began") from error
-
-
 def tls_context(tls: SourceTls) -> ssl.SSLContext | None:
     """Build the TLS context for `source.tls` (like ``--ssl-mode``); None if disabled. Raises Refused for bad files."""
     if tls.mode == "disabled":
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.sslsocket_class = _TlsSocket
     context.check_hostname = tls.mode == "verify-identity"
     context.verify_mode = ssl.CERT_REQUIRED if tls.mode.startswith("verify") else ssl.CERT_NONE
-    # MySQL's generated certificates fail the strict checks that Python 3.13 enables.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     try:
         if tls.ca is not None:
             pem.load_ca(context, tls.ca)

@@ -8,8 +8,6 @@ packets with `frame()`, and passes the ranges that became entries to `release()`
 bounded by the unreleased bytes, one packet and one block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import weakref

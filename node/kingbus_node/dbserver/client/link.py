@@ -1,7 +1,5 @@
 """The raw socket of a dump (plain, TLS or compressed), with non-blocking reads and interruptible waits."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket
@@ -44,7 +42,7 @@ class DumpSocket:
     def _receive(self, buffer: memoryview) -> int:
         try:
             count = self._sock.recv_into(buffer)
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError, InterruptedError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError, InterruptedError:
             return 0
         except OSError as error:
             clear_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections
@@ -97,7 +95,7 @@ class DumpSocket:
                 self.backlog = self.backlog[self._sock.send(self.backlog) :]
         except ssl.SSLWantReadError:
             return select.POLLIN
-        except (BlockingIOError, ssl.SSLWantWriteError, InterruptedError):
+        except BlockingIOError, ssl.SSLWantWriteError, InterruptedError:
             return select.POLLOUT
         except OSError as error:
             clear_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections

@@ -3,8 +3,6 @@
 PyMySQL holds each row whole, and needs several microseconds for it. That is too much for the rows of an SQL dump.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

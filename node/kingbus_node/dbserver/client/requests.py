@@ -4,8 +4,6 @@ The layouts were captured from replicas of MySQL 9.7.4 and MariaDB 10.11. All in
 `wire.commands` parses the same commands.
 """
 
-from __future__ import annotations
-
 import struct
 
 from kingbus_node.dbserver.dialect import Dialect

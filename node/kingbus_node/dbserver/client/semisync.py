@@ -8,8 +8,6 @@ is split again at the boundaries that it would have had without the prefix.
 The buffer is rewritten in place: the write offset never passes the read offset.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from struct import Struct
 from typing import Final

@@ -4,8 +4,6 @@ A short dump needs only REPLICATION SLAVE, and works while MariaDB blocks SHOW B
 server id 0 and no semi-sync, so it replaces no other dump and acknowledges nothing. It ends where the binlog ends.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """The questions that a comparison answers, in either flavor."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The entry points, which choose the comparison by the kind of position."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.binlog.constants import Flavor

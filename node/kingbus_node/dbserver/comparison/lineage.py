@@ -1,7 +1,5 @@
 """Compares a server with a source instead of the log, to tell whether it descends from that source."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kingbus_node.binlog.gtid import GtidSet

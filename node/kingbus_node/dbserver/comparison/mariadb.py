@@ -1,7 +1,5 @@
 """The comparison of MariaDB's binlog states and positions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 

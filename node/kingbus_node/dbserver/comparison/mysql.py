@@ -1,8 +1,6 @@
 """The comparison of MySQL's GTID sets."""
 # ruff: noqa: ARG002 - the options for domains mean nothing here
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The further questions about a server that is to get the log's history back, by a rewind or from a copy."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 

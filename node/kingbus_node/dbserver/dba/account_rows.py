@@ -4,8 +4,6 @@ Rows, unlike SHOW CREATE USER and SHOW GRANTS, belong to a snapshot. And a newer
 account's plugin or privilege, so that the account exists for the statements that the binlog has for it later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

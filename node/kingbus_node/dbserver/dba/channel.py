@@ -1,7 +1,5 @@
 """A server's replication channel: its default one, or a temporary one without filters for a restore."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final

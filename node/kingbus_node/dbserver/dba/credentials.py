@@ -4,8 +4,6 @@ They change nothing else about the account, put no password into a binlog, and c
 account or has it with another plugin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

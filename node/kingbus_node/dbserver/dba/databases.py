@@ -1,7 +1,5 @@
 """Lists and drops a server's databases, and looks for tables in them. Functions raise ServerError."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

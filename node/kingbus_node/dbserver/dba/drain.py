@@ -1,7 +1,5 @@
 """Drains a server with the DBA's login, as the shutdown hook does. This works without the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

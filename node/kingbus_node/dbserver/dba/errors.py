@@ -1,7 +1,5 @@
 """The error of every step that works on a server with the DBA's account."""
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 
 from kingbus_node.util.problems import AnyCause, ProblemError, Text

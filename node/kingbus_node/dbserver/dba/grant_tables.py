@@ -1,7 +1,5 @@
 """Reads the accounts that a dump has brought, and puts them into effect."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.dba.session import DbaSession

@@ -1,7 +1,5 @@
 """Named locks, and their substitute on servers that forbid them, such as Percona XtraDB Cluster in strict mode."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

@@ -4,8 +4,6 @@ Only the account and the TLS options are taken from the file. The caller always 
 ``port`` or ``socket`` in the file cannot send a backup or a restore to another one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import os
@@ -272,7 +270,7 @@ class Login:
 def _system_user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
+    except KeyError, OSError:  # a container's user may have no name
         return "root"
 
 

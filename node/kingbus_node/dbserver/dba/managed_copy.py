@@ -2,8 +2,6 @@
 replicate. The dump itself writes it, as a system table, so it stays with the data through backups and further copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, Self

@@ -1,7 +1,5 @@
 """The user's view of a command that changes a server: its steps, its progress, and in a dry run its SQL."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

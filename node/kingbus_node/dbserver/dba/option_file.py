@@ -2,9 +2,6 @@
 line may hold a password.
 """
 
-from __future__ import annotations
-
-import os
 import re
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
@@ -83,7 +80,7 @@ class OptionFile:
                 self._entries.append(_Entry(group, _parse_option(line), where))
 
     def _include(self, path: Path, depth: int) -> None:
-        if os.path.exists(path):  # noqa: PTH110 - Path.exists raises for a closed directory, before Python 3.14
+        if path.exists():
             self._read(path, depth)
         else:
             self.missing.append(path)

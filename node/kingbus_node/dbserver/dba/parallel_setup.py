@@ -3,8 +3,6 @@
 Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads and sets the GTIDs after which a server would start to replicate. Functions raise ServerError."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.executor import Executor

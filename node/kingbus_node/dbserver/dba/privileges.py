@@ -4,8 +4,6 @@ A job is refused only for a privilege without which it would fail or miss data. 
 that only some data or some steps need, so that one GRANT is enough.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from enum import Flag, auto

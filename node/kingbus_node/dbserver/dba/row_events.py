@@ -1,7 +1,5 @@
 """Applies row events in a client's session, through BINLOG statements."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import dataclass
 from typing import Final

@@ -1,11 +1,9 @@
 """The DBA's session on a server. Its changes stay out of the binlog, except in `Job.ATTACH` and `Job.UNDO`."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -30,8 +28,6 @@ LOCK_WAIT_TIMEOUT: Final = 60
 _IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a machine that has vanished
 _PING_INTERVAL: Final = 2.0
 _POLL_INTERVAL: Final = 0.1
-
-_T = TypeVar("_T")
 
 
 @contextlib.contextmanager
@@ -120,7 +116,7 @@ class DbaSession(Executor):
     def secret(self, value: str, name: str = "password") -> str:
         return self._executor.secret(value, name)
 
-    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:
+    def perform[T](self, action: Callable[[], T], preview: Callable[[], T]) -> T:
         return self._executor.perform(action, preview)
 
     def _show(self, statements: Sequence[str]) -> None:

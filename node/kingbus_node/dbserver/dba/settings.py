@@ -1,7 +1,5 @@
 """The global settings under which a server loads a dump and applies a log exactly as the source wrote them."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator, Mapping
@@ -155,7 +153,7 @@ def run_while_read_only(session: DbaSession, *statements: str) -> None:
         return
     try:
         session.run(_LIFT_SUPER_READ_ONLY, *statements, _RESTORE_SUPER_READ_ONLY)
-    except (QueryError, Refused):
+    except QueryError, Refused:
         session.run(_RESTORE_SUPER_READ_ONLY)
         raise
 

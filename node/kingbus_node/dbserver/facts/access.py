@@ -1,7 +1,5 @@
 """A server's access mode. This is the only definition of "fenced"."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

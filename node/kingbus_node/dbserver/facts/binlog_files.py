@@ -4,8 +4,6 @@ While two commits wait for a semi-sync acknowledgement, MariaDB blocks SHOW BINA
 SHOW MASTER STATUS, even past max_statement_time. A short dump still works then.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

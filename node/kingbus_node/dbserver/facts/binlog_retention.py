@@ -1,7 +1,5 @@
 """How long a server keeps a binlog file after it has closed it. A reader that is away for longer finds a gap."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -88,7 +86,7 @@ def _read_rds_hours(server: Queries) -> str | None:
         return None
     try:
         rows = server.query(f"SELECT value FROM {RDS_CONFIGURATION} WHERE name = '{_RDS_HOURS}'")
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return None
     return (rows[0][0] or "") if rows else None
 

@@ -1,7 +1,5 @@
 """The end of a server's binlog, and its binlog filters."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A server's replication channels, with their state, options and filters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
@@ -195,5 +193,5 @@ def read_running_sources(server: Queries) -> list[str]:
             # LIKE, because the server may be a Kingbus node of an earlier release.
             return ["" for row in server.query("SHOW GLOBAL STATUS LIKE 'Slaves_running'") if row[1] != "0"]
         return [channel.source.uuid for channel in read_channels(server) if channel.connected or channel.applying]
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return []

@@ -1,7 +1,5 @@
 """Whether a server's commits finish, and what they wait for. No query needs the binlog's lock or writes."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The ways in which the accounts of a user name authenticate."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The numbers of statements that change definitions, which tell whether one was started between two readings."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

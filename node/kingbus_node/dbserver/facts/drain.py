@@ -4,8 +4,6 @@ Only an administrator can set that variable, no client's session runs it, and a 
 sets the same mark, so its text must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The accounts and roles whose privileges let them log in to a fenced server, or write in spite of read_only."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Mapping

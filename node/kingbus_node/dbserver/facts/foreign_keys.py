@@ -4,8 +4,6 @@ InnoDB's own list of foreign keys is read, because MariaDB's other lists open ev
 tables or two keys apart. A key then counts for both tables, and its columns or its own table are unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final

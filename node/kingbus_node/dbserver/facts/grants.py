@@ -1,7 +1,5 @@
 """An account's privileges, with those of its active roles, and its partial revokes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

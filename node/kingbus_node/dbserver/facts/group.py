@@ -1,7 +1,5 @@
 """A server's membership of a group that commits together: MySQL Group Replication, or a Galera cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -81,7 +79,7 @@ def read_members(server: Queries, group: Group) -> tuple[Address, ...]:
             "SELECT MEMBER_HOST, MEMBER_PORT FROM performance_schema.replication_group_members "
             "WHERE MEMBER_STATE <> 'OFFLINE' ORDER BY MEMBER_HOST, MEMBER_PORT"
         )
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return ()
     return tuple(Address(host, int(port)) for host, port in rows if host and port)
 

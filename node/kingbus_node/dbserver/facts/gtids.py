@@ -1,10 +1,8 @@
 """The transactions that a server has, by their GTIDs."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -15,8 +13,6 @@ from kingbus_node.dbserver.queries import Queries
 # the id ends where exactly eight hex digits and a dash remain.
 _THREAD_ID: Final = re.compile(r"#\d+?(?=[:,\s]|$|([0-9a-f]{8}-))")
 
-GtidsT = TypeVar("GtidsT", GtidSet, MariadbState, ExecutedSet)
-
 
 @dataclass(frozen=True, slots=True)
 class ServerGtids:
@@ -26,7 +22,7 @@ class ServerGtids:
     purged: ExecutedSet | None = None  # no longer in its binlogs, if read; MariaDB: the position before its oldest file
     first: MariadbGtid | None = None  # the first GTID in MariaDB's binlogs, if it is at the start of the oldest file
 
-    def lacks(self, gtids: GtidsT) -> GtidsT:
+    def lacks[G: (GtidSet, MariadbState, ExecutedSet)](self, gtids: G) -> G:
         """Return those of `gtids` that the server has not committed.
 
         A MariaDB server may have applied a transaction without logging it, or have it from a backup.

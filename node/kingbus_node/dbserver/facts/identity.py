@@ -1,7 +1,5 @@
 """A server's identity, whatever its address."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Self

@@ -1,7 +1,5 @@
 """The statements in a stretch of a server's binlog."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Whether an account may manage a server, and which provider runs the server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final

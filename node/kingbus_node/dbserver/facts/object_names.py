@@ -1,7 +1,5 @@
 """The names of a server's databases, tables, views and stored programs."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The outlines of some transactions that a MariaDB server has, from its binlog or its relay log."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

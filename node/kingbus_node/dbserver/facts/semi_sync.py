@@ -1,7 +1,5 @@
 """The source's side of semi-synchronous replication: its settings and its state."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

@@ -1,7 +1,5 @@
 """The sessions on a server, and the replicas that have registered with it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ A server reads its grant tables only at its start and at FLUSH PRIVILEGES. After
 directly, as a dump of the database ``mysql`` does, the old accounts go on working until then.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import defaultdict
 from typing import Final

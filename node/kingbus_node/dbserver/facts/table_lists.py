@@ -1,7 +1,5 @@
 """The names of the tables and functions that an account can see, and the text of views and MERGE tables."""
 
-from __future__ import annotations
-
 import contextlib
 
 from kingbus_node.binlog.table_names import TableName

@@ -1,7 +1,5 @@
 """A table's definition: its kind, columns, unique indexes and triggers. No query opens another table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

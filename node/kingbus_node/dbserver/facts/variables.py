@@ -1,7 +1,5 @@
 """A server's global variables and status variables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -2,8 +2,6 @@
 only a reader without that lock has to look.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.position import GTIDS_ON

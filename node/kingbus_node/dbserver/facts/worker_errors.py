@@ -5,8 +5,6 @@ So it may name a transaction that is not the next one, and hide a duplicate key 
 MariaDB shows the first error by itself.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote
@@ -31,7 +29,7 @@ def read_first_error(server: Queries, channel: str, shown: str) -> tuple[int, st
             f"WHERE CHANNEL_NAME = {quote(channel)} AND LAST_ERROR_NUMBER > 0 "
             "ORDER BY APPLYING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"  # the source's order; workers fail in any order
         )
-    except (QueryError, Refused):  # the account lacks the optional SELECT
+    except QueryError, Refused:  # the account lacks the optional SELECT
         return None
     if not rows:
         return None

@@ -1,7 +1,5 @@
 """Reads the accounts and roles from the grant tables, which a load fills before it puts them into effect."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

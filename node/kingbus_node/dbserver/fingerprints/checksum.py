@@ -5,8 +5,6 @@ neither their order nor repeated rows get lost. CRC32 is the only hash that ever
 reading the row. A change to the rows goes unnoticed with a chance of about one in four billion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

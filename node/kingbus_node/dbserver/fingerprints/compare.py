@@ -4,8 +4,6 @@ Both sides of a table are summed up in the ranges of the expected side. Function
 snapshot's tick raises.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Final, NamedTuple

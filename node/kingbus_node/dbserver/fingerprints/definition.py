@@ -4,8 +4,6 @@ This statement is what a dump loads, it shows more than information_schema, and 
 Its text cannot be compared as a whole: it has counters and storage options, and changes when it is run and shown again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The key by which a table is cut into chunks: the SQL for its ranges, and their wording."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """The names of a server's objects, their fingerprints, and the result of a comparison."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence

@@ -8,8 +8,6 @@ copy may spell otherwise once the tables have changed. SHOW CREATE parses it aga
 privileges of its definer are in effect.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final

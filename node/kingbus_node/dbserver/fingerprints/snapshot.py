@@ -1,7 +1,5 @@
 """A read-only snapshot of a server, on connections whose statements can take long and be interrupted."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading
@@ -10,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
 from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT, quote
@@ -21,7 +19,6 @@ from kingbus_node.dbserver.queries import Queries, Row
 Tick = Callable[[int, int], None]
 """Takes the number of tables that are done, and of all tables. It may raise an exception to interrupt the work."""
 
-_T = TypeVar("_T")
 _TICK_INTERVAL: Final = 0.1
 _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one statement
 _CLOSE_WAIT: Final = 5.0
@@ -133,14 +130,14 @@ class Snapshot(Queries):
     def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
         return self.wait(self.start(lambda server: server.table(sql)))
 
-    def start(self, read: Callable[[Queries], _T], table: str = "") -> Future[_T]:
+    def start[T](self, read: Callable[[Queries], T], table: str = "") -> Future[T]:
         """Let the next free connection run `read`, and then release its locks. `table`: the one that it reads."""
-        future: Future[_T] = Future()
+        future: Future[T] = Future()
         self._unfinished.add(future)
         self._jobs.put(partial(self._run, read, table, future))
         return future
 
-    def wait(self, future: Future[_T]) -> _T:
+    def wait[T](self, future: Future[T]) -> T:
         """Return the result of `start`."""
         while True:
             self._pulse()
@@ -186,7 +183,9 @@ class Snapshot(Queries):
             while (job := self._jobs.get()) and not self._closed.is_set():
                 job(connection)
 
-    def _run(self, read: Callable[[Queries], _T], table: str, future: Future[_T], connection: ServerConnection) -> None:
+    def _run[T](
+        self, read: Callable[[Queries], T], table: str, future: Future[T], connection: ServerConnection
+    ) -> None:
         self.held[connection].current = table
         try:
             result = read(connection)

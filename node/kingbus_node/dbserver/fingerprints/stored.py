@@ -4,8 +4,6 @@ The first JSON line names the server, and each further one is an object. The ver
 a checksum or to a digest needs a new one, or else every earlier backup would look damaged.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

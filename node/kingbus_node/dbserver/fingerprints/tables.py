@@ -1,13 +1,11 @@
 """Lists a snapshot's tables, and reads their rows in chunks. Functions raise ServerError."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD
 from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
@@ -39,8 +37,6 @@ CHUNK_ROWS: Final = 50_000
 _WITH_SNAPSHOTS: Final = frozenset({"innodb", "rocksdb", "tokudb"})
 _INVALID_LITERAL: Final = (1267, 1292, 1300, 1366, 1525)
 """The errors for a bound that a column has stored, but that the server does not take in a statement."""
-
-_T = TypeVar("_T")
 
 
 def user_databases(server: Queries) -> list[str]:
@@ -128,7 +124,7 @@ class Table:
         """Return the SQL after FROM for a range, which may be the whole of a table without a key."""
         return self._source if keys == WHOLE_TABLE else self.rows_in(keys)
 
-    def wait(self, started: Future[_T]) -> _T:
+    def wait[T](self, started: Future[T]) -> T:
         with _naming(self.name):
             return self._snapshot.wait(started)
 

@@ -1,7 +1,5 @@
 """Takes the fingerprints of a snapshot. Functions raise ServerError, and what the snapshot's tick raises."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kingbus_node.dbserver.fingerprints.accounts import read_accounts

@@ -8,8 +8,6 @@ that has only asked for an exclusive lock is a suspect too, because the applier 
 Parallel workers also wait for each other's row locks. So such a wait counts only while no worker changes rows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Collection, Sequence
@@ -225,6 +223,6 @@ def _read_lock_holders(server: Queries, waiters: Collection[int]) -> dict[int, b
             f"WHERE waiter.PROCESSLIST_ID IN ({', '.join(map(str, waiters))}) AND wanted.LOCK_STATUS = 'PENDING' "
             "AND holder.THREAD_ID <> waiter.THREAD_ID GROUP BY holder.PROCESSLIST_ID"
         )
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return {}
     return {int(number): conflicts == "1" for number, conflicts in rows if number}

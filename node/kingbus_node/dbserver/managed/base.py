@@ -1,7 +1,5 @@
 """An admin connection to a managed server: fencing, semi-sync and replication, as far as both flavors share them."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Finds the sessions on a server that would block a switchover, and describes them for an administrator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -61,7 +59,7 @@ def _lock_holders(server: Queries, kind: str) -> str:
             f"WHERE OBJECT_TYPE = '{kind}' AND LOCK_STATUS = 'GRANTED' AND LOCK_DURATION <> 'TRANSACTION' "
             "AND PROCESSLIST_ID IS NOT NULL"
         )
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return ""
     return _join([_describe(*row) for row in rows])
 

@@ -1,7 +1,5 @@
 """Tells with one query whether a replica's state has changed. A whole poll takes over twenty."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote

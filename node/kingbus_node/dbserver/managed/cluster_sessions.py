@@ -1,7 +1,5 @@
 """Tells this cluster's sessions on a managed server from those of clients and of other replicas."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Opens an admin connection of the server's flavor."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -14,8 +14,6 @@ A proxy ends the TCP connection itself. It may hide the server's reset, or send 
 passes through one proves nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Final

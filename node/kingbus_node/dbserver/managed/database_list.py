@@ -1,7 +1,5 @@
 """Lists a managed server's databases. The admin account may read no table, but it sees every database."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the nodes' accounts that a server has lost from its grant tables. Its next restart would lock the nodes out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from functools import partial

@@ -1,7 +1,5 @@
 """The statements that fence and promote a MariaDB server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from types import MappingProxyType
 from typing import Final

@@ -1,7 +1,5 @@
 """The statements that fence and promote a MySQL server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import MappingProxyType
 from typing import Final
@@ -65,7 +63,7 @@ class MysqlServer(ManagedServer):
         try:
             # One batch, so that the server gets its own value back even if this node dies meanwhile.
             self.execute(None, f"SET GLOBAL replica_net_timeout = {timeout}", start, "DO SLEEP(0.1)", restore)
-        except (QueryError, Refused):
+        except QueryError, Refused:
             self.execute(None, restore)
             raise
 

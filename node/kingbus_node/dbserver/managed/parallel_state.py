@@ -1,7 +1,5 @@
 """The settings of a polled server that decide whether parallel apply is safe: see `dbserver.parallel_safety`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Self
 

@@ -1,7 +1,5 @@
 """Polls a managed server. A poll changes nothing, and sends no statement that hangs while commits wait."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -209,7 +207,7 @@ def _performance_schema(server: Queries, table: str, channel: str) -> Sequence[M
     """Return a channel's rows of a replication table, or None if the account lacks the optional SELECT."""
     try:
         return server.table(f"SELECT * FROM performance_schema.{table} WHERE CHANNEL_NAME = {quote(channel)}")
-    except (QueryError, Refused):
+    except QueryError, Refused:
         return None
 
 

@@ -7,8 +7,6 @@ The admin account cannot read other accounts' privileges, and DBAs and monitorin
 is recognised by what it does: it comes back after a kill, and commits or selects a database with user data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

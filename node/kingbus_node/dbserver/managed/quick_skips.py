@@ -5,8 +5,6 @@ error log names the failed transaction. MariaDB's binlog lacks the skipped one. 
 counts only if sql_slave_skip_counter was set since the server started.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 
@@ -106,7 +104,7 @@ def _read_failures(server: Queries) -> set[_Failure]:
     """Return the last failures of transactions on a MySQL replica."""
     try:
         rows = server.query(_LOGGED_FAILURES)
-    except (QueryError, Refused):  # the account lacks the optional SELECT
+    except QueryError, Refused:  # the account lacks the optional SELECT
         return set()
     return {_Failure(str(logged), gtid) for logged, message in rows for gtid in _FAILED_GTID.findall(str(message))}
 
@@ -115,7 +113,7 @@ def _first_unlogged(server: Queries, before: _BinlogEnd, after: _BinlogEnd) -> s
     """Return a GTID that a MariaDB replica has gone past between two polls without logging it, or ''."""
     try:
         events = read_listed_events(server, before.file, _MAX_EVENTS, before.offset)
-    except (QueryError, Refused):  # the file was purged or reset
+    except QueryError, Refused:  # the file was purged or reset
         return ""
     logged = [MariadbGtid.parse(event.gtid) for event in events if event.gtid]
     numbers = {(gtid.domain, gtid.sequence) for gtid in logged}

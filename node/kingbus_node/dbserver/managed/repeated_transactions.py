@@ -6,8 +6,6 @@ TABLE that swaps two tables then swaps them back. Its GTIDs look as usual afterw
 restart began gives it away: that file starts with a GTID that its own list of earlier GTIDs includes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
@@ -38,7 +36,7 @@ class RepeatReader:
             return self._repeated
         try:
             self._read_files(server, boot, gtids)
-        except (QueryError, Refused):
+        except QueryError, Refused:
             # A file was just purged, and the next poll reads again. Or the server has no binlog or the account no
             # privilege to read it, and `promotion_blockers` says so.
             return self._repeated

@@ -2,8 +2,6 @@
 yields a phrase that follows the server's address in status. A server that another system runs is refused altogether.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

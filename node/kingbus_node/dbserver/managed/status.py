@@ -1,7 +1,5 @@
 """The result of polling a server, and the settings with which a server starts fenced."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

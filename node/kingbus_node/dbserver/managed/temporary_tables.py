@@ -5,8 +5,6 @@ restart deletes the copies. The next statement that uses one then stops replicat
 drain stops the applier at a moment when it has none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

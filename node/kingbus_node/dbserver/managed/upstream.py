@@ -1,7 +1,5 @@
 """A managed server's replication, as failover judges it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

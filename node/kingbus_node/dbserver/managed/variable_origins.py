@@ -4,8 +4,6 @@ That table and INSTALL PLUGIN take two of the server's mutexes in opposite order
 plugin is persisted (seen on 8.4.2). When they meet, every statement and every login hangs until the server is killed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

@@ -9,8 +9,6 @@ restarted applier repeats them. DDL and changes to MyISAM or Aria tables would b
 begun one of those, the client's statement is cancelled instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """A Kingbus cluster on this machine, with one process per node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path

@@ -4,8 +4,6 @@ A connection stays with the target that it was opened to until either end closes
 same bytes, and a node that dies closes its connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A Kingbus node that runs as a child process with its own directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """``python -m kingbus_node.demo.servers [NAME...]``: downloads servers into the cache."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

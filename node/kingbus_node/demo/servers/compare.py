@@ -4,8 +4,6 @@ CHECKSUM TABLE depends on the row format, and so on the version. Here each row i
 table's checksum is its row count and the sum of its row hashes, which does not depend on row order.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kingbus_node.demo.servers.instance import Server, text

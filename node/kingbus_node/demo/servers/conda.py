@@ -1,7 +1,5 @@
 """Unpacks conda-forge packages, which need only the system's C library, using py-rattler (the `demo` extra)."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import shutil
@@ -21,10 +19,13 @@ def can_unpack() -> bool:
     return importlib.util.find_spec("rattler") is not None
 
 
-def unpack(packages: Sequence[str], root: Path, progress: Progress, as_of: datetime = _AS_OF) -> None:
+def unpack(
+    packages: Sequence[str], root: Path, progress: Progress, as_of: datetime = _AS_OF, used_at: Path | None = None
+) -> None:
     """Unpack `packages`, such as `mysql-server ==8.0.33`, and their dependencies into `root`. Raises PackageError.
 
-    Packages newer than `as_of` are ignored. Temporary files go to `<root>.conda`, which is removed afterwards.
+    Packages newer than `as_of` are ignored. `used_at` is the path under which the programs will see `root`, if that
+    differs, as it does in an image. Temporary files go to `<root>.conda`, which is removed afterwards.
     """
     try:
         import rattler
@@ -42,7 +43,14 @@ def unpack(packages: Sequence[str], root: Path, progress: Progress, as_of: datet
             virtual_packages=rattler.VirtualPackage.detect(),
         )  # fmt: skip
         progress(f"downloading and unpacking {len(records)} packages from {CHANNEL}")
-        await rattler.install(records, root, cache_dir=work / "packages", client=client, show_progress=False)
+        await rattler.install(
+            records,
+            root,
+            cache_dir=work / "packages",
+            client=client,
+            show_progress=False,
+            alternative_target_prefix=used_at,
+        )
 
     try:
         asyncio.run(get())

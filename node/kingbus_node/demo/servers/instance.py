@@ -7,8 +7,6 @@ The defaults favour low memory use and speed. Commits are not fsynced, so they s
 of the host. Any option can be overridden.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A source and a failover candidate, set up as docs/tasks/set-up-failover.md describes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path

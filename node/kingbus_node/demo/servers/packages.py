@@ -7,8 +7,6 @@ configuration. Only the package lists, the cache and the dpkg status are private
 sources.list(5) describes the two formats parsed here (one-line and deb822), apt.conf(5) the options.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

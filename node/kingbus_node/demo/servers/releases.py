@@ -8,8 +8,6 @@ The cache is `$KINGBUS_CACHE/servers`, by default `~/.cache/kingbus/servers`. Ea
 it is rebuilt. A lock file prevents concurrent builds.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

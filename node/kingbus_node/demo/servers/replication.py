@@ -4,8 +4,6 @@ MySQL: manual, "CHANGE REPLICATION SOURCE TO Statement" and "SHOW REPLICA STATUS
 "CHANGE MASTER TO" and "Global Transaction ID".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kingbus_node.binlog.constants import Flavor

@@ -5,8 +5,6 @@ confirmed: by an OK, or by a duplicate-key error when it retries after a lost co
 on any server, is evidence too. In the end every confirmed number must exist, and no list may have a gap.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import Counter
@@ -123,7 +121,7 @@ class Ledger:
                         if entry % 5 == 0:
                             self._read(cursor)
                         self._stopping.wait(self.pause)
-            except (pymysql.MySQLError, OSError):  # the server is fenced, down or read-only: retry
+            except pymysql.MySQLError, OSError:  # the server is fenced, down or read-only: retry
                 in_doubt = True
                 self._stopping.wait(_RETRY_SECONDS)
 

@@ -5,8 +5,6 @@ blob or a binlog rotation. Each step also writes the time to ``shop.pulse``, so 
 replica itself.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Puts the edits in a cluster's directory into effect."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kingbus_node.jobs.cluster_files.apply.difference import FileDifference

@@ -5,8 +5,6 @@ module if failover is off, if the leader is of a release that knows no drains, o
 or sends a 5xx status.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

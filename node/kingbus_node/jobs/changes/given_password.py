@@ -1,7 +1,5 @@
 """Reads a password that the user has chosen for ``kingbus users add`` or ``kingbus passwords rotate``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Carries out ``kingbus source install-plugin``."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 from typing import Literal

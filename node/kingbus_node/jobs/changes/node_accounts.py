@@ -3,8 +3,6 @@
 With failover, these accounts are changed outside the binlog. So a backup can lack them, or have other passwords.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ It needs no node, because the nodes may be locked out. Each server is changed by
 while a MySQL candidate stops applying the dump before it reaches mysql.user.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -149,7 +147,7 @@ def _has_started_fenced(session: DbaSession) -> bool:
 def _log_in(context: JobContext, address: Address, fallback: Login | None) -> DbaSession:
     try:
         return DbaSession(context.login, address, context.observer, job=Job.PREPARE)
-    except (Refused, OperationError):  # the account is unknown, or has lost its privileges
+    except Refused, OperationError:  # the account is unknown, or has lost its privileges
         if fallback is None:
             raise
         return DbaSession(fallback, address, context.observer, job=Job.PREPARE)

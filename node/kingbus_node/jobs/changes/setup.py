@@ -1,7 +1,5 @@
 """Sets up a cluster on hosts: checks its source, and writes the files and scripts for its nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The advice to install the shutdown hook, whose absence Kingbus cannot see. Importing it needs no library."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads every file that a configuration names, with the loaders that a node uses, for ``kingbus config check``."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -4,8 +4,6 @@ At first they are in the directory itself, where one node can run. ``kingbus set
 `layout` describes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import fcntl

@@ -3,8 +3,6 @@
 A command must not patch such a resource. The next upgrade would undo the change, or fail with half of its own applied.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

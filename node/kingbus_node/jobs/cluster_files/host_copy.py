@@ -3,8 +3,6 @@
 Every node imports this module, so it loads `files` only for such a directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Runs the user's kubectl, for the plugin and for the jobs that change a BinlogCluster. It needs no ``node`` extra."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Converts between a cluster's files, and the BinlogCluster and Secrets that say the same."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import os
@@ -495,7 +493,7 @@ def _read_secrets(directory: Path) -> dict[str, Document]:
     try:
         found = yaml.safe_load_all(path.read_bytes()) if path.exists() else ()
         return {secret["metadata"]["name"]: secret for secret in found if secret}
-    except (yaml.YAMLError, KeyError, TypeError):  # the error would quote a password
+    except yaml.YAMLError, KeyError, TypeError:  # the error would quote a password
         raise ConfigError(str(path), ["expected Secrets. Correct the file, or delete it"]) from None
 
 

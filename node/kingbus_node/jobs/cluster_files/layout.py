@@ -4,8 +4,6 @@
 certificates, a whole configuration, and a copy of each shared file. `merge` keeps the two in step.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where a cluster's settings are kept. Jobs use only these methods, and so work on hosts and on Kubernetes alike."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass

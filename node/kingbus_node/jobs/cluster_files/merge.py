@@ -11,8 +11,6 @@ Earlier releases kept no record. Their links and ``extends`` follow the shared i
 commonest value becomes the shared one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib
@@ -22,7 +20,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kingbus_node.config.loader import EXTENDS, ConfigError, parse, read_document
 from kingbus_node.config.schema import Config
@@ -38,12 +36,11 @@ _SHORT_HEADER: Final = b"# Only this host's own settings. The others are in ../k
 _ABSENT: Final = ""
 _OWN: Final = "own"
 
-_Value = TypeVar("_Value")
 _Record = dict[str, list[str]]
 """For each item, the digests with which the host follows the shared one, and `_OWN` if it has not followed it."""
 
 
-class _Items(Generic[_Value]):
+class _Items[Value]:
     """Merges one kind of item: the settings, or the files. Values are compared by their digests.
 
     :ivar shared: the items in the cluster's directory. `merge` gives them their new values
@@ -53,9 +50,9 @@ class _Items(Generic[_Value]):
     :ivar conflicts: each host and item that was edited both there and in the cluster's directory
     """
 
-    def __init__(self, shared: dict[str, _Value]) -> None:
+    def __init__(self, shared: dict[str, Value]) -> None:
         self.shared = shared
-        self.found: dict[str, dict[str, _Value]] = {}
+        self.found: dict[str, dict[str, Value]] = {}
         self.known: dict[str, _Record] = {}
         self.own: dict[str, set[str]] = defaultdict(set)
         self.conflicts: list[tuple[str, str]] = []
@@ -64,7 +61,7 @@ class _Items(Generic[_Value]):
         self.lost: list[str] = []
         """Those of them whose old value must be kept aside."""
 
-    def add_host(self, host: str, found: dict[str, _Value], record: _Record | None, *, extends: bool) -> None:
+    def add_host(self, host: str, found: dict[str, Value], record: _Record | None, *, extends: bool) -> None:
         """Add a host's items. `record` is None for an earlier release. `extends`: its file extends the shared one."""
         if record is not None:
             unrecorded = [_ABSENT]  # the item is new, so the host follows while it lacks it
@@ -145,7 +142,7 @@ class _Items(Generic[_Value]):
         else:
             del self.shared[item]
 
-    def of(self, host: str, shared: Mapping[str, _Value]) -> dict[str, _Value]:
+    def of(self, host: str, shared: Mapping[str, Value]) -> dict[str, Value]:
         """Return a host's own items, and the others of `shared`."""
         found = self.found[host]
         merged = {}
@@ -155,7 +152,7 @@ class _Items(Generic[_Value]):
                 merged[item] = values[item]
         return merged
 
-    def record(self, host: str, *states: Mapping[str, _Value]) -> _Record:
+    def record(self, host: str, *states: Mapping[str, Value]) -> _Record:
         """Return the record of a host whose directory may be in any of these states."""
         items = [item for state in states for item in state]
         record = {item: sorted({_digest(state, item) for state in states}) for item in items}
@@ -398,5 +395,5 @@ def _read_record(home: Path) -> dict[str, _Record]:
     try:
         stored = json.loads((home / RECORD).read_bytes())
         return {kind: {item: [*known] for item, known in stored[kind].items()} for kind in ("settings", "files")}
-    except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
+    except FileNotFoundError, ValueError, LookupError, TypeError, AttributeError:
         return {}

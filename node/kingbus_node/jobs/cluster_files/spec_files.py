@@ -1,7 +1,5 @@
 """A BinlogCluster and its Secrets in the shape of a cluster's files, which are in memory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tells whether the pods' files have what the Secrets have, which a kubelet brings about up to a minute later."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import time

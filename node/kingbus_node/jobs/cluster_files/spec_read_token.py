@@ -4,8 +4,6 @@ The pods read it from the Secret ``<name>-admin``. The operator keeps whatever v
 ``<name>-read-token``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -5,8 +5,6 @@ in one patch of the spec, the public keys too: their Secret may be another tool'
 which the API server refuses an outdated manifest. The spec of a Helm release is left to its values.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

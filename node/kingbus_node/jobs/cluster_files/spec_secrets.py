@@ -1,7 +1,5 @@
 """The Secrets of a BinlogCluster, read and changed with the user's kubectl."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Gives a cluster's files the section ``source.standby`` of a BinlogCluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

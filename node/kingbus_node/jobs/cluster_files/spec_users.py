@@ -1,7 +1,5 @@
 """Converts between ``spec.access.users`` and the list in a directory of users, whose files are a Secret's keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Writes YAML, and changes the values in a file that people edit without losing their comments."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

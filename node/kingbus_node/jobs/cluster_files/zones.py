@@ -1,7 +1,5 @@
 """Writes the zones of ``kingbus setup`` into a cluster's files, and finds the entries that name nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kingbus_node.config.values import parse_groups

@@ -1,7 +1,5 @@
 """Checks whether a server can use the accounts and system tables that a whole dump brings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

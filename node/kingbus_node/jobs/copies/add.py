@@ -1,7 +1,5 @@
 """The job of ``kingbus replicas add``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace

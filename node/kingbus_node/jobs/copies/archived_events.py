@@ -1,7 +1,5 @@
 """Reads the archive's events from a MariaDB GTID on."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Generator
 
@@ -30,7 +28,7 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     last = min(end.index, 0 if newest is None else newest.last)
     try:
         found = catalog.entries(max(1, catalog.bisect(is_later, 1, last) - 1))
-    except (ObjectError, ColdObjectError):
+    except ObjectError, ColdObjectError:
         return
     if found is None:
         return

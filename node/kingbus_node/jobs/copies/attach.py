@@ -1,7 +1,5 @@
 """Makes a server a read-only replica of the cluster, and waits until it has caught up."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -1,13 +1,11 @@
 """Chooses the backup in the archive that a command loads."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
@@ -36,8 +34,6 @@ _EARLIER: Final = 2  # backups before a dump among which a clone is sought. A sc
 _REPLAY_COST: Final = 4  # a rule of thumb: how much longer a stored byte of binlogs takes than one of a dump
 _FEW_BINLOGS: Final = 1 << 20  # stored bytes
 _SLICE: Final = 1 << 20  # bytes. Several stages of a load each keep a copy of a chunk
-_Start = TypeVar("_Start")
-_Part = TypeVar("_Part")
 
 
 class _UnfitCloneError(OperationError):
@@ -71,15 +67,15 @@ class NoBackup(NamedTuple):
     advice: Text = ""
 
 
-def choose_backup(
+def choose_backup[Start](
     catalog: ArchiveCatalog,
     session: DbaSession,
     wanted: str | None,
-    find_start: Callable[[ListedBackup, Backup], _Start],
+    find_start: Callable[[ListedBackup, Backup], Start],
     if_none: NoBackup,
     goal: BackupGoal | None = None,
     clone_login: Login | None = None,
-) -> tuple[SqlDump | StoredClone, _Start]:
+) -> tuple[SqlDump | StoredClone, Start]:
     """Return the backup with the id `wanted`, or else the newest that fits, and the result of `find_start` for it.
 
     A slightly older clone is preferred to a dump, because it is restored sooner. Any backup is preferred to one whose
@@ -101,16 +97,16 @@ def choose_backup(
 
 
 @dataclass(frozen=True, slots=True)
-class _Choice(Generic[_Start]):
+class _Choice[Start]:
     """A backup that fits. Its `state` may still be COLD or UNLOADABLE, and then any other is better."""
 
     backup: Backup
     state: BackupState
     copy: SqlDump | StoredClone
-    start: _Start  # the result of the caller's `find_start`
+    start: Start  # the result of the caller's `find_start`
 
 
-class _BackupSearch(Generic[_Start]):
+class _BackupSearch[Start]:
     """Tries the backups one by one for `choose_backup`, and remembers why it has passed over each."""
 
     def __init__(
@@ -118,7 +114,7 @@ class _BackupSearch(Generic[_Start]):
         catalog: ArchiveCatalog,
         session: DbaSession,
         wanted: str | None,
-        find_start: Callable[[ListedBackup, Backup], _Start],
+        find_start: Callable[[ListedBackup, Backup], Start],
         goal: BackupGoal | None,
         clone_login: Login | None,
     ) -> None:
@@ -132,11 +128,11 @@ class _BackupSearch(Generic[_Start]):
         self._store = self._survey.store
         self._refusals: list[Message] = []
         self._why_older: Text = ""  # the note for a user who may expect a newer backup than the chosen one
-        self._cold: _Choice[_Start] | None = None  # the first that fits, but has parts in cold storage
-        self._unloadable: _Choice[_Start] | None = None  # the first that fits, but that a verification could not load
+        self._cold: _Choice[Start] | None = None  # the first that fits, but has parts in cold storage
+        self._unloadable: _Choice[Start] | None = None  # the first that fits, but that a verification could not load
         self._unjudged: ColdBackupError | None = None  # for a backup that may fit once it is thawed
 
-    def run(self) -> _Choice[_Start] | None:
+    def run(self) -> _Choice[Start] | None:
         """Return the best backup, or None if none fits."""
         ids = self._store.ids() if self._wanted is None else [self._wanted]
         for backup_id in _likeliest_first(ids, self._goal):
@@ -167,7 +163,7 @@ class _BackupSearch(Generic[_Start]):
         summary = Message.join("\n  ", [if_none.summary, *self._refusals[:_SHOWN]])
         return OperationError(summary, Reason.BACKUP, advice=if_none.advice)
 
-    def _try(self, backup_id: str) -> _Choice[_Start] | None:
+    def _try(self, backup_id: str) -> _Choice[Start] | None:
         """Return a backup if it is good enough to end the search. Raises OperationError if it does not fit at all.
 
         The first that is cold, and the first that a verification could not load, are only kept as a last resort.
@@ -189,7 +185,7 @@ class _BackupSearch(Generic[_Start]):
             return None
         return choice
 
-    def _examine(self, backup: Backup) -> _Choice[_Start]:
+    def _examine(self, backup: Backup) -> _Choice[Start]:
         """Run all checks on a backup, the cheap ones first. Raises OperationError if it does not fit."""
         session = self._session
         check_series(session, f"backup {backup.id}", version_number(backup.server_version), Reason.BACKUP)
@@ -219,7 +215,7 @@ class _BackupSearch(Generic[_Start]):
         elif isinstance(error, ColdBackupError):
             self._unjudged = self._unjudged or error
 
-    def _finish(self, choice: _Choice[_Start], ids: list[str]) -> _Choice[_Start]:
+    def _finish(self, choice: _Choice[Start], ids: list[str]) -> _Choice[Start]:
         """Return the backup that was found, or a slightly older clone that is restored sooner."""
         # A newer backup was passed over already, so no still older one is sought.
         if self._why_older:
@@ -232,7 +228,7 @@ class _BackupSearch(Generic[_Start]):
             return choice
         return self._try_faster_clone(clone) or choice
 
-    def _try_faster_clone(self, clone: Backup) -> _Choice[_Start] | None:
+    def _try_faster_clone(self, clone: Backup) -> _Choice[Start] | None:
         """Return the choice of this clone, or None if anything speaks against it."""
         try:
             choice = self._examine(clone)
@@ -381,7 +377,7 @@ def _sliced(parts: Iterator[bytes]) -> Iterator[bytes]:
         yield from (part[at : at + _SLICE] for at in range(0, len(part), _SLICE))
 
 
-def _reporting_damage(parts: Iterator[_Part]) -> Iterator[_Part]:
+def _reporting_damage[Part](parts: Iterator[Part]) -> Iterator[Part]:
     """Yield the parts of a backup, and turn the error for a damaged one into advice. A wrong key is no damage."""
     try:
         yield from parts

@@ -5,8 +5,6 @@ account. But a request that waits for the dump's lock on a table also blocks new
 tables that the dump holds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence

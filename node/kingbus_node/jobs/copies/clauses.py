@@ -1,7 +1,5 @@
 """Fits an error's text, which may quote a server's own sentence, into a sentence of ours."""
 
-from __future__ import annotations
-
 from kingbus_node.util.problems import Message
 
 

@@ -1,7 +1,5 @@
 """Clones a running MySQL server, or a backup of one, with the clone plugin. The recipient then restarts."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time
@@ -292,7 +290,7 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
             _prepare(recipient, mark)
             try:
                 return _copy(recipient, donor.address, donor.user, donor.password, "required")
-            except (QueryError, Refused):
+            except QueryError, Refused:
                 # If this process has ended the clone, as for a damaged backup, its own error says more.
                 donor.check()
                 raise

@@ -1,7 +1,5 @@
 """Acts as the donor of MySQL's CLONE INSTANCE, and plays a clone backup to the recipient."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -153,7 +151,7 @@ class CloneDonor:
             end = bytes([Answer.COMPLETE])
             try:
                 self._answer(channel, command)
-            except (DisconnectedError, PeerTimeoutError):
+            except DisconnectedError, PeerTimeoutError:
                 raise
             except Exception as error:  # noqa: BLE001 - `check` raises it
                 # Keep only the first error. If the recipient has failed first, it reports the cause itself.

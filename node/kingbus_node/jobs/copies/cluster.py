@@ -1,7 +1,5 @@
 """A running cluster as a new replica needs to know it: its addresses, its GTIDs, and the ids that are taken."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads the binlogs of a running cluster through the admin API."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from functools import partial
 

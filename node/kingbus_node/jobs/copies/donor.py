@@ -1,7 +1,5 @@
 """Checks the server from which a new replica is copied, and streams its dump."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The facts about a donor that decide whether a recipient can restart on its clone."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple

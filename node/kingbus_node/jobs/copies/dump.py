@@ -10,8 +10,6 @@ Providers refuse the global read lock of step 1. Then the snapshots count only i
 while they were taken, with no commit under way. A stopped replica does that by itself; on a source, table locks help.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator
@@ -248,7 +246,7 @@ class Dump:
             # If the guard has killed the dump, the waiting DDL has run and spoilt it. The guard's error is the cause.
             self._guard.check()
             raise
-        except (OperationError, QueryError):
+        except OperationError, QueryError:
             # A statement has failed. If the guard has killed the dump, report that instead.
             self._guard.check()
             self._readers.close()  # their locks could keep the check waiting behind DDL

@@ -1,7 +1,5 @@
 """The definitions in a dump, and the dump of only some of its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import dropwhile

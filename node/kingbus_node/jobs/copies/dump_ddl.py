@@ -1,7 +1,5 @@
 """Decides whether a statement that ran after a dump's snapshot changes what the dump reads. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 
@@ -25,7 +23,7 @@ def spoils_dump(statement: Statement, names: ObjectNames, finished: Container[Ta
         return False
     try:
         return any(_spoils(ChangeParser(text, statement), names, finished) for text in statement.readings)
-    except (NotUnderstoodError, RecursionError):
+    except NotUnderstoodError, RecursionError:
         return True
 
 

@@ -1,12 +1,11 @@
 """Reads a file that mysqldump or mariadb-dump wrote, plain or compressed with gzip or zstd."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import re
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -17,7 +16,6 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-from kingbus_node.util.zstd import zstd
 
 _CHUNK: Final = 4 << 20  # also how much of each end is searched: the GTIDs are near one of them
 _POSITIONS: Final = {

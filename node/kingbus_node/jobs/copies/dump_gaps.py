@@ -3,8 +3,6 @@
 None of them fails the dump, because no backup at all would be worse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Cuts a table into ranges of its primary key, which several connections can read at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from itertools import chain, pairwise
@@ -63,7 +61,7 @@ def _bounds(session: DumpSession, table: Table, key: ChunkKey, row_length: str, 
                 after = (str(int(after[0]) + step),)
             else:
                 bounds = select(key.selected, after, rows - 1)
-                last = next((bound for bound in bounds if all(map(_is_plain, columns, bound))), None)
+                last = next((bound for bound in bounds if all(map(_is_plain, columns, bound, strict=False))), None)
                 # The table ends here, or has no further key that is safe as a bound. The rest is one range.
                 if last is None or last == after:
                     return

@@ -2,8 +2,6 @@
 InnoDB does not hold still.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.executed import ExecutedSet

@@ -7,8 +7,6 @@ where the binlog cannot be read, or lacks changes, the server's counts of such s
 The counts also spare a server on which no DDL runs from sending its binlog.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -4,8 +4,6 @@ The server keeps its grant tables, which may be those of a newer version, and it
 interruption can lock Kingbus out. Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -2,8 +2,6 @@
 server's journal, so that the command can be killed at any point and run again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The user's choices for filling a server. Importing it needs no library."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Watches a server replicate up to a goal, and ends the wait at any error or standstill."""
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

@@ -2,8 +2,6 @@
 answers such a statement with a message, and no error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Final

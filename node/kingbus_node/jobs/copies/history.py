@@ -5,8 +5,6 @@ too: there, transactions of the server are compared with those that have the sam
 the source itself will do, and its binlog must have the very bytes of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Turns the options of a job that fills a server into its replication account and the archive with its backups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kingbus_node.archive.catalog import ArchiveCatalog

@@ -5,8 +5,6 @@ database before it creates it, and a restore that leaves its journal behind reco
 Functions raise ServerError and OperationError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial

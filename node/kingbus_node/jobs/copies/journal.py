@@ -4,13 +4,11 @@ can continue from any machine, and no other command builds on half of its work.
 The table is InnoDB, so `CommandRecord.statement` can be part of the transaction whose commit it records.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -43,8 +41,6 @@ CREATE_PLACEHOLDER: Final = (
 """The statements that keep earlier releases away from a marked server. They leave a command's record as it is."""
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
 RESTART_SETTINGS: Final = ("skip_replica_start", RESTART_MARK)
-
-_T = TypeVar("_T")
 
 
 class Attachment(IntEnum):
@@ -123,7 +119,7 @@ def attach(kind: Attachment, value: object) -> str:
     return f"REPLACE INTO {_TABLE} VALUES ({kind.value}, {quote(json.dumps(encode(value)))})"
 
 
-def read_attachment(session: DbaSession, kind: Attachment, parse: Callable[[Any], _T]) -> _T | None:
+def read_attachment[T](session: DbaSession, kind: Attachment, parse: Callable[[Any], T]) -> T | None:
     """Return what `parse` makes of an attachment's JSON value, if there is one. Raises ServerError, OperationError."""
     text = _read_row(session, kind.value)
     try:

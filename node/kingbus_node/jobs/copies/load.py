@@ -1,7 +1,5 @@
 """Loads an SQL dump into a server, with the server's own client program and some further connections."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Chooses the logins for the source and for donors, and logs in to a server that may have either's accounts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A mark is a database with a list of tables. It outlasts restarts, and it travels
 server's files, which is right, since that copy is no better.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

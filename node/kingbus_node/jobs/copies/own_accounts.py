@@ -6,8 +6,6 @@ way to authenticate. It is kept with its privileges, but without its roles. The 
 too: see `dbserver.standby_accounts`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

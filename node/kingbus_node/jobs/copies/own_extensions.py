@@ -2,8 +2,6 @@
 them. Without them, a server whose options name their variables does not start again. Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The parts of a server that belong to it and not to its data, and that it keeps when a copy replaces the data."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Self

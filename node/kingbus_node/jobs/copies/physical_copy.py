@@ -2,8 +2,6 @@
 attaches it, and never deletes its data. Nothing here changes a server. Functions raise OperationError and ServerError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -10,8 +10,6 @@ record of them is in another persisted variable, from which the next command res
 Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -109,7 +107,7 @@ def install_without_settings(session: DbaSession, statements: Sequence[str], pre
             _save_record(unknown),
             *(_set("GLOBAL", name, settings[name]) for name in new),
         )
-    except (QueryError, Refused):
+    except QueryError, Refused:
         # The batch has stopped at a failed statement, perhaps while the settings were set aside.
         restore_settings(session)
         raise
@@ -202,6 +200,6 @@ def _read_record(session: DbaSession) -> Settings:
         return {}
     try:
         settings = dict(json.loads(text.removeprefix(RECORD_PREFIX)))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return {}
     return {name: str(value) for name, value in settings.items() if re.fullmatch(r"[\w.]+", name)}

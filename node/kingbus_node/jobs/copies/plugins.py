@@ -3,8 +3,6 @@
 Functions raise ServerError and OperationError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

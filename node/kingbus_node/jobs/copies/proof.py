@@ -1,7 +1,5 @@
 """Compares a server's new copy with its original, and decides whether the command goes on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Makes sure that a backup can be read before a server is changed for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain
@@ -120,7 +118,7 @@ def own_manifests(survey: ColdSurvey, ids: Iterable[str]) -> Iterator[Backup]:
     for backup_id in ids:
         try:
             backup = store.get(backup_id)
-        except (NoObjectError, ObjectError, ColdObjectError):
+        except NoObjectError, ObjectError, ColdObjectError:
             continue
         # The store may also have the backups of other archives.
         if any(part.name == backup.archive for part in catalog.parts):

@@ -9,8 +9,6 @@ A rebuild uses the same steps to fill its server. Each kind of plan in `replica_
 5. Start replication and catch up. A clone of a running server, or a physical copy, is compared only now.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Chooses the backup from which a replica is filled, and makes sure that it can be loaded. No server is changed."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

@@ -4,11 +4,8 @@
 and `DumpAfterFailedClone`, are the work that is left once a clone has ended.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TypeAlias
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -101,11 +98,11 @@ class DumpAfterFailedClone(StreamDump):
     """Stream a dump of the donor that this run has failed to clone."""
 
 
-DumpPlan: TypeAlias = LoadBackup | StreamDump
-ClonePlan: TypeAlias = CloneBackup | CloneServer
-ReplicaPlan: TypeAlias = ContinueWithCopy | KeepPhysicalCopy | DumpPlan | ClonePlan
+DumpPlan = LoadBackup | StreamDump
+ClonePlan = CloneBackup | CloneServer
+type ReplicaPlan = ContinueWithCopy | KeepPhysicalCopy | DumpPlan | ClonePlan
 """The plans with which a run can begin."""
-FinalPlan: TypeAlias = ContinueWithCopy | KeepPhysicalCopy | DumpPlan | FinishClone
+type FinalPlan = ContinueWithCopy | KeepPhysicalCopy | DumpPlan | FinishClone
 """The plans in which no clone is still to be made."""
 
 

@@ -1,7 +1,5 @@
 """Inspects a server that is to become a replica, and decides how to fill it or refuses it. No server is changed."""
 
-from __future__ import annotations
-
 import contextlib
 from enum import Enum, auto
 

@@ -4,8 +4,6 @@ GTIDs are committed with the data. A channel's position is not: it lags behind p
 can leave half of a DDL statement or of a write to MyISAM. So it counts only on a server that has had neither.
 """
 
-from __future__ import annotations
-
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.session import DbaSession

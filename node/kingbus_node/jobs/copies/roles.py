@@ -1,7 +1,5 @@
 """Tells whether a server is in use for replication, so that nothing may be loaded into it or replayed on it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Flag, auto

@@ -2,8 +2,6 @@
 server_id, and two replicas with one identity keep disconnecting each other.
 """
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections.abc import Mapping

@@ -2,8 +2,6 @@
 from the rest. It is no `Mark`, because such a server is often meant to become the source. Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

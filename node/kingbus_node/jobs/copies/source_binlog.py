@@ -1,7 +1,5 @@
 """Ties a copy of a source without GTIDs to the log, by the bytes of that server's binlog."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

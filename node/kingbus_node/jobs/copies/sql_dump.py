@@ -1,7 +1,5 @@
 """The input of a load, from a backup, a file or a running server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The steps that a fill has only in a standby cluster, whose source belongs to someone else."""
 
-from __future__ import annotations
-
 import time
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ The first has a packet of JSON, and then the answer to INIT. The others have the
 stored without their COMPLETE.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

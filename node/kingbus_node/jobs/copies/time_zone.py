@@ -3,8 +3,6 @@
 Rows are logged with their values, but DDL is logged as statements, and those name their time zone only as SYSTEM.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice

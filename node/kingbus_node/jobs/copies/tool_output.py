@@ -1,7 +1,5 @@
 """The standard output of a backup tool, which counts only if the tool ends well."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ The backup's fingerprints decide, and no record of the load: a server that has c
 confirmed. A table that still lacks an index has another definition, and so is loaded again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ The file has the form in which a rewind saves errant transactions: whole transac
 FORMAT_DESCRIPTION. Each binlog that has one of them is read from its start, since GTIDs need not be in order there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass

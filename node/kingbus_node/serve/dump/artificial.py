@@ -6,8 +6,6 @@ current file has checksums or, before the first FORMAT_DESCRIPTION, if the clien
 they are in the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

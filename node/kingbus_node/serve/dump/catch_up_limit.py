@@ -5,8 +5,6 @@ replica would wait for seconds at each step. Even four would spend a quarter of 
 because numpy releases it in most calls.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

@@ -4,8 +4,6 @@ The event has the source's own name for a file. Alibaba canal takes that for the
 and saves it with its position. In a file that the log has renamed, canal would resume in another file, or in none.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ A client that is not recognized gets what a real replica would give it. Servers 
 bytes instead. Decision 0055 has the facts about each client.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

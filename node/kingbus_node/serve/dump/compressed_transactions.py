@@ -3,8 +3,6 @@
 The new event is as long as the stored one (`binlog.repacking`). One that spans blocks is overwritten piece by piece.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

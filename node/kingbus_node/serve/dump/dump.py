@@ -1,7 +1,5 @@
 """The state of one binlog dump, which its thread shares with the registry and the send loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum

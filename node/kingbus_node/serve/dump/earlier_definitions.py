@@ -1,7 +1,5 @@
 """Reads the DDL before a dump's position from the log, to learn which objects its user's filter has withheld."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import Final

@@ -5,8 +5,6 @@ start at a time rely on both. But a new source may have created its file long be
 after a gap (decision 0026). Both are corrected while a dump is served, so stored logs need no change.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from contextlib import suppress
@@ -45,7 +43,7 @@ def header_time(reader: LogReader, file: FileInfo, created: int, client: ClientK
     # The files that follow soon count too, because they may begin in the same second, or the new clock may be slow.
     try:
         earlier = _latest_time_before(reader, first)
-    except (PurgedError, RetryLaterError):
+    except PurgedError, RetryLaterError:
         return created
     if client in (ClientKind.MYSQLBINLOG, ClientKind.CANAL_SEARCH):
         # They stop at the first event that has reached a time, so the header must not be newer than the next rows.

@@ -4,8 +4,6 @@ For each block, a filter decides which events to skip and which artificial event
 sends its blocks unchanged.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from dataclasses import dataclass, field
 from operator import itemgetter

@@ -5,8 +5,6 @@ executed, and tools compute their checkpoints that way. A new source leaves out 
 log already has, so a tool gets those in the header. The event grows, but keeps its end position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

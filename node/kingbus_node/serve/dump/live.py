@@ -8,8 +8,6 @@ its own thread and joins again when it is near the end of the log.
 The loop has no thread of its own: it runs in the thread that learns of a commit, which saves a hand-off.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Newly committed events, encoded once for each stream format and renumbered for each replica."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from itertools import pairwise
@@ -144,7 +142,7 @@ class LiveBlock:
                 if plan.prepares or plan.completes:
                     return [], False
                 events += map(head_of, rewriter.events(plan))
-            except (UnfilterableError, BinlogError):
+            except UnfilterableError, BinlogError:
                 return [], False
             position = plan.end
             room = room - plan.size

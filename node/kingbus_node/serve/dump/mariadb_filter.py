@@ -18,8 +18,6 @@ The rules follow MariaDB 10.11.19 (`send_event_to_slave` in sql/sql_repl.cc):
 6. FORMAT_DESCRIPTION events keep their creation time once the replica's position has been reached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

@@ -18,8 +18,6 @@ Rules 1 to 4 follow MariaDB 10.11.19 (sql/sql_repl.cc):
    not past them gets the error for purged files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor

@@ -4,8 +4,6 @@ A real server reads an event header at any requested position and reports the in
 therefore depends on the bytes at that position. A node sends the same errors, which DBAs know from replica logs.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from itertools import takewhile

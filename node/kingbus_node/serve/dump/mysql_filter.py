@@ -13,8 +13,6 @@ The replica's set is checked only while it has GTIDs that the dump has not passe
 transactions from this log, none remain once it has caught up.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kingbus_node.binlog.constants import EventType

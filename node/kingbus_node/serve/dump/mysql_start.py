@@ -29,8 +29,6 @@ Dump flag 0x4 (SKIP_TAGGED_GTIDS) needs no handling. It says that the replica om
 it takes the server to be older than 8.3.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import numpy as np

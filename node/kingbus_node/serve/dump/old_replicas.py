@@ -16,8 +16,6 @@ A replica that counts received bytes to track its position needs a substitute of
 Layouts as captured from MariaDB 10.11.19, and as in sql/log_event_server.cc (`dummy_event`, `begin_event`).
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from enum import IntEnum

@@ -4,8 +4,6 @@ Stored packets have no sequence numbers: each connection numbers them from 1, mo
 packets, that is one numpy assignment into the read buffer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, chain
@@ -114,7 +112,7 @@ class Outgoing:
         self.renumber(parts.data, parts.packets)
         starts = parts.starts
         ends = parts.ends
-        ranges = map(parts.view.__getitem__, map(slice, starts, ends))
+        ranges = map(parts.view.__getitem__, map(slice, starts, ends, strict=False))
         if len(starts) >= _JOIN_MIN_PARTS and ends[-1] - starts[0] <= len(starts) * _JOIN_MAX_SPAN:
             self._pending.append(b"".join(ranges))
         else:

@@ -3,8 +3,6 @@
 It selects the same events as `binlog.filtering.transactions`, and leaves everything unusual to that module.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np
@@ -106,4 +104,4 @@ def _allowed(view: BlockView, rows: Ints, starts: Ints, is_map: Bools, rewriter:
     if (differs & (np.arange(width) < lengths[table[is_map], None])).any():
         return None
     verdicts = [rewriter.allows_map(view.event(row)) for row in rows[firsts].tolist()]
-    return np.array(verdicts, np.bool_)[table]
+    return np.array(verdicts, np.bool_).take(table)

@@ -1,7 +1,5 @@
 """Tells whether a filtered user got the first half of an XA transaction, and so needs its XA COMMIT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final

@@ -5,8 +5,6 @@ matches it, so wherever MySQL 9.7.4 or MariaDB 10.11.19 has the same error, its 
 errors raised after the dump has started end with `Coordinates`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -5,8 +5,6 @@ stopped through the registry: by KILL, by a shutdown, or by a newer connection o
 reconnect before its old connection is known to be dead; MySQL also ends such "zombie" dump threads.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -13,8 +13,6 @@ the source. Error 1236 stops a replica permanently, which is right only if the d
    9.7.4). So the dump first sends its usual initial ROTATE, with the requested position.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

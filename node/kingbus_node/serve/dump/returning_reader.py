@@ -6,8 +6,6 @@ resume in the middle. python-mysql-replication skips the TABLE_MAP of a table th
 that table's rows for another's. It clears its cache at a ROTATE that has a timestamp.
 """
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.filtering.events import FLAGS_AT, Event, head_of, size_of, with_start
 from kingbus_node.binlog.rows import ROW_EVENTS, STATEMENT_END

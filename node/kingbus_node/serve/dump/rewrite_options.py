@@ -1,7 +1,5 @@
 """Chooses how a dump's events are rewritten for its user and client, or refuses a client that would get them wrong."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.filtering.transactions import Fill, Options, Rewriter, rewriter_for
 from kingbus_node.serve.dump.client_kind import ClientKind, client_kind

@@ -4,8 +4,6 @@
 after the block, it is read with a cursor of its own, and the dump then passes over its remaining events.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from functools import partial

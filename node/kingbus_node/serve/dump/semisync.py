@@ -12,8 +12,6 @@ A node sends only committed events, so it never waits for an acknowledgement. It
 replica has on disk, and requests one for the last transaction of each block.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

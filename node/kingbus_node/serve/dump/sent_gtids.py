@@ -3,8 +3,6 @@
 Replaying the log and printing a large set are slow, so dumps at the end of the log share one result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

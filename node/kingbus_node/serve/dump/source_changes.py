@@ -1,7 +1,5 @@
 """Finds the files at which the log passes to another server, or to the same server after a restart."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from typing import Final
 
@@ -25,7 +23,7 @@ def begins_with_change(reader: LogReader, file: FileInfo) -> bool:
         return not (
             continues_series(previous, file) and _ends_with_rotate(reader, previous) and not _tells_start(reader, file)
         )
-    except (PurgedError, RetryLaterError):
+    except PurgedError, RetryLaterError:
         return True
 
 
@@ -35,7 +33,7 @@ def may_follow_change(reader: LogReader, file: FileInfo) -> bool:
         return True
     try:
         return any(begins_with_change(reader, reader.file(file_id)) for file_id in range(file.id, 1, -1))
-    except (PurgedError, RetryLaterError):
+    except PurgedError, RetryLaterError:
         return True
 
 

@@ -4,8 +4,6 @@ A client asks by file and position (either flavor), by GTID set (MySQL), or by G
 @slave_connect_state, which overrides the file and position).
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final

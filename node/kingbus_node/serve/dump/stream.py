@@ -32,8 +32,6 @@ in memory, whatever the event size. A client that does not read blocks only its 
 acknowledgements (`semisync`), but nothing waits for them.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import time

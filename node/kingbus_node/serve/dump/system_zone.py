@@ -1,7 +1,5 @@
 """Gives the statements in a restore's log the UTC offset of their source, in place of the time zone SYSTEM."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement

@@ -5,10 +5,8 @@ they may cache what an id means for as long as their connection lasts. After a c
 an offset to every id, which lifts it above all ids that the dump has sent. Decision 0055 has the reasons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -38,7 +36,7 @@ _MAX_OFFSET: Final = MAX_ID // 2
 _HAS_ID: Final = np.isin(np.arange(256), list(WITH_TABLE_ID))
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _TABLE_MAP: Final = int(EventType.TABLE_MAP)
-_Words: TypeAlias = npt.NDArray[np.uint32]
+type _Words = npt.NDArray[np.uint32]
 
 
 class FreshTableIds:

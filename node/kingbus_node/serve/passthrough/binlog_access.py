@@ -3,8 +3,6 @@
 A statement can reach the source in too many forms to recognize them all, so only the source's grants can prevent it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

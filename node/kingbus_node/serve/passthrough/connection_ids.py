@@ -5,8 +5,6 @@ source's, because lock functions and system tables cannot be made to show anothe
 acts on a connection of this node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tells what a statement leaves behind in its session. Whatever is not listed here may write, or keep state."""
 
-from __future__ import annotations
-
 import functools
 import re
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Combines an account's grants at the source with the user's replication privileges on the node."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Put the node's identity, file names and privileges into statements for the source, and into the source's results."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

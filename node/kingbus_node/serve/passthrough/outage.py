@@ -1,7 +1,5 @@
 """Limits how long commands wait for the source, so that they fail at once during a long outage."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -10,8 +10,6 @@ Offsets are the same on both sides. File names differ after a change of source (
    because the files of any later source get higher names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time
@@ -95,7 +93,7 @@ class Positions:
             self._check_fingerprint(last)
         except Diverged:  # its files will never arrive
             return []
-        except (QueryError, Refused):  # source.user lacks the privilege; the log's own files must remain visible
+        except QueryError, Refused:  # source.user lacks the privilege; the log's own files must remain visible
             return []
         except (ServerError, PurgedError) as exc:
             raise _no_position(f"the source's files cannot be listed: {exc}") from exc

@@ -7,8 +7,6 @@ if it can have changed nothing, and the client has received no part of its respo
 A filtered user's session stays offline if its account can read the binlog at the source. Its queries are denied.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -1,7 +1,5 @@
 """A pass-through session's connection to the source: send a command, and stream or collect the response."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """Where pass-through sessions connect, as the core process derives it from the cluster metadata."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 

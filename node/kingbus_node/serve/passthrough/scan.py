@@ -8,8 +8,6 @@ Each command passes here, so this has a scanner of its own: `sql.lexer` takes 7 
 times for a list of 300 numbers.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

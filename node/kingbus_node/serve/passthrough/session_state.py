@@ -9,8 +9,6 @@
 5. The last statement's warnings and row counts are lost too, so the session goes on only if it does not ask for them.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Any query of the node's own resets the session's warnings, ROW_COUNT() and FOUND
 read from there only when the node needs it and cannot take it from the client's statement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ So when such a dump first reaches the end of the log, the node asks the source f
 position that any node has reported before. The dump ends normally only after it has sent that much.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ A new connection continues the session only if all of this holds. Otherwise the 
 4. The source has the whole log, and every position that the session was told. Nobody has accepted a loss since.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -1,7 +1,5 @@
 """Decides whether the node or the source answers a pass-through statement, and puts the node's own values into it."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable, Iterator, Sequence

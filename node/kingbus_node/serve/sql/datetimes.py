@@ -1,7 +1,5 @@
 """Parses SQL dates and times for PURGE BINARY LOGS BEFORE, in the session's time zone. A node's own zone is UTC."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -26,7 +24,7 @@ def time_zone(name: str) -> tzinfo | None:
         return timezone(-offset if found[1] == "-" else offset) if offset <= timedelta(hours=14) else None
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):  # an unknown zone, an invalid name, or a directory of zones
+    except KeyError, ValueError, OSError:  # an unknown zone, an invalid name, or a directory of zones
         return None
 
 
@@ -42,5 +40,5 @@ def to_unix_seconds(value: bytes | int | Decimal | None, interval: float = 0.0, 
     fraction = (found[7] or "").ljust(6, "0") if len(found.groups()) > 6 else "0"
     try:
         return (datetime(*parts, int(fraction), tzinfo=zone) + timedelta(seconds=interval)).timestamp()  # type: ignore[misc,arg-type]
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -5,8 +5,6 @@ returns OK or a result set, or raises the error that a real server would send. C
 and MariaDB 10.11.19, because clients convert values by type and look them up by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Evaluates expressions, and answers SELECT with the column types of the real servers."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from dataclasses import replace

@@ -6,8 +6,6 @@ MariaDB skips ``/*!50700 ... */`` and above, which mark MySQL-only features ("Co
 memory are linear in the statement's length. The session limits that length; this module limits the number of tokens.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Event names and descriptions match those of MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import closing

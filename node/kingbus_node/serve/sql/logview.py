@@ -1,7 +1,5 @@
 """The state of the log as SQL statements and the handshake report it."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -145,7 +143,7 @@ class LogView:
             return None
         try:
             return str(position_at(self._reader, info, position))
-        except (PositionPastEndError, NoEventError):
+        except PositionPastEndError, NoEventError:
             return None
 
     def events(self, file: str | None, position: int, tables: TableFilter | None = None) -> Iterator[LogEvent]:

@@ -1,7 +1,5 @@
 """The status flags that tell a client its session's modes. Drivers quote strings and set autocommit by them."""
 
-from __future__ import annotations
-
 from kingbus_node.wire.capabilities import ServerStatus
 
 

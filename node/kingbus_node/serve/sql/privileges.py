@@ -4,8 +4,6 @@ The names of both flavors are accepted. MariaDB's BINLOG MONITOR is MySQL's REPL
 has separate privileges for the list of replicas and for the replica status.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import StrEnum

@@ -5,8 +5,6 @@ names, MySQL 5.7 to 8.3) and MariaDB 10.11. A node has no relay log and no appli
 received and executed, and the relay log columns repeat the source's coordinates.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.wire.resultset import (

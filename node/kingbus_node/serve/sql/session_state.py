@@ -1,13 +1,11 @@
 """The state of one SQL session: its variables, its database, and the running statement's limits and diagnostics."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta, timezone, tzinfo
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
@@ -23,7 +21,6 @@ from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 COUNT_VARIABLES: Final = frozenset(("error_count", "warning_count"))
 INTERRUPTED: Final = "Query execution was interrupted"
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +96,7 @@ class SessionState:
         """Return the number of errors, or of errors and warnings, of the previous statement."""
         return int(self.diagnostic is not None and not (errors_only and self.diagnostic.level != "Error"))
 
-    def count_read(self, value: _T) -> _T:
+    def count_read[T](self, value: T) -> T:
         """Count `value` toward the bytes that a statement may read, and return it."""
         self.reserve(len(value) if isinstance(value, bytes | str) else 0)
         return value
@@ -112,17 +109,17 @@ class SessionState:
         if self._bytes_read > limits.STATEMENT_READ:
             raise error(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
 
-    def apply_limit(self, rows: Sequence[_T]) -> Sequence[_T]:
+    def apply_limit[T](self, rows: Sequence[T]) -> Sequence[T]:
         """Apply sql_select_limit."""
         limit = self.variables.read("sql_select_limit")
         return rows[:limit] if isinstance(limit, int) else rows
 
-    def interruptible(self, rows: Iterable[_T]) -> Iterator[_T]:
+    def interruptible[T](self, rows: Iterable[T]) -> Iterator[T]:
         """Wrap `rows` so that iterating raises `MySQLError` after KILL QUERY or MariaDB's max_statement_time."""
         seconds = self.variables.read("max_statement_time") if self.view.mariadb else None
         deadline = time.monotonic() + seconds if seconds and isinstance(seconds, float) else math.inf
 
-        def checked() -> Iterator[_T]:
+        def checked() -> Iterator[T]:
             for row in rows:
                 if self.info.interrupted:
                     raise interrupted_error()

@@ -1,7 +1,5 @@
 """Answers SHOW statements, with the column names and types of the real servers."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

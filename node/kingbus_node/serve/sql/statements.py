@@ -4,20 +4,16 @@ The parser is small and hand-written, because replicas and tools send only a few
 error that a real server would send. Both master/slave and source/replica keywords are accepted in either flavor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.serve.sql.datetimes import UNIT_SECONDS
 from kingbus_node.serve.sql.lexer import Grammar, Token, TokenKind, syntax_error, tokenize
 from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
-
-_T = TypeVar("_T")
 
 # -- expressions -------------------------------------------------------------------------------------------------------
 
@@ -371,7 +367,7 @@ class _Parser:
             raise self._error()
         return int(self._next().value)
 
-    def _list(self, item: Callable[[], _T]) -> tuple[_T, ...]:
+    def _list[T](self, item: Callable[[], T]) -> tuple[T, ...]:
         """Parse one or more items with commas between them."""
         items = [item()]
         while self._take_operator(","):
@@ -740,7 +736,7 @@ class _Parser:
 
     # -- expressions
 
-    def _nested(self, part: Callable[[], _T]) -> _T:
+    def _nested[T](self, part: Callable[[], T]) -> T:
         """Parse a part that may contain others, up to `limits.DEPTH` levels deep."""
         self._depth += 1
         if self._depth > limits.DEPTH:

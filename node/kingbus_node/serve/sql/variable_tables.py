@@ -3,8 +3,6 @@
 Names, types and scopes are those of MySQL 9.7 and MariaDB 10.11.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

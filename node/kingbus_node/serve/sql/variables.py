@@ -5,8 +5,6 @@ session variable that changes what a node does is either honored or refused. The
 has none: they can be set and read back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The rows that SQL statements report about the log and the node, and their access to the rest of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -8,8 +8,6 @@ in PYTHONPATH. A module or name to patch that no longer exists ends the process 
 ``FAILOVER_PAUSE_AT=TEXT``: it pauses before the statement with this text instead.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

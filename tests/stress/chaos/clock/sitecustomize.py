@@ -2,8 +2,6 @@
 directory. Monotonic time is unaffected, as when a machine's clock is set.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Follows a binlog, saves its place only now and then, and resumes from there after an error."""
 
-from __future__ import annotations
-
 import json
 import struct
 import sys

@@ -10,15 +10,13 @@
 A real replica's files have no gaps either. A node's do, so a position may jump ahead before a file's first transaction.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
+from compression import zstd
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import NamedTuple
 
-from kingbus_node.util.zstd import zstd
 from stress.switches.model.gtids import MariadbGtids, MysqlGtids
 
 _HEADER = struct.Struct("<IBIIIH")

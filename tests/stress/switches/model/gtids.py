@@ -1,7 +1,5 @@
 """The executed transactions of each flavour, as immutable values. `a | b` has the transactions of both."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from itertools import groupby

@@ -2,12 +2,10 @@
 mark for each character or byte that this lacks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.dba.sql_dump.literals import finish, hex_literal, literal
@@ -24,7 +22,7 @@ _FOUR_BYTES: Final = re.compile("[\U00010000-\U0010ffff]")
 _SHORT_STRINGS: Final = ("char", "varchar", "binary", "varbinary", "enum", "set")
 _LOCK_WAIT: Final = 5  # seconds. DDL that waits for the dump's own lock would keep a second session out for ever
 
-_Edit: TypeAlias = tuple[int, int, str]
+type _Edit = tuple[int, int, str]
 """The start and the end of a part of a statement, and the text to put in its place."""
 
 

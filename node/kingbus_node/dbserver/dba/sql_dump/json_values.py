@@ -4,8 +4,6 @@ Parsing the text would turn a DECIMAL into a DOUBLE and a date into a string, an
 DOUBLEs. A document with such values is written as calls of JSON_OBJECT and JSON_ARRAY instead.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -4,8 +4,6 @@ The server's QUOTE would take longer than all else in a dump. So the server leav
 for each quotation mark, and `finish` escapes many rows at once.
 """
 
-from __future__ import annotations
-
 import codecs
 import secrets
 from typing import Final

@@ -1,7 +1,5 @@
 """Writes routines, triggers and events, each under the settings that it was created with."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple

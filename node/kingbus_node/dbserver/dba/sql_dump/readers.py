@@ -1,19 +1,17 @@
 """Reads the parts of a dump over several connections at once, and puts them back in order, in bounded memory."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.errors import Stopped
 
-Read: TypeAlias = Callable[[DumpSession], Iterator[bytes | None]]
+type Read = Callable[[DumpSession], Iterator[bytes | None]]
 """Yields SQL from any session of the snapshot. Before a step that takes much memory, it yields None: it then goes on
 only once all SQL before that has been taken, and so while no other does.
 """

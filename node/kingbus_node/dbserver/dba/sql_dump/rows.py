@@ -4,8 +4,6 @@ The server spells each row as one value, so most rows are only passed on. In pla
 or is JSON, it puts a gap, and sends the value's bytes in a further column.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Sequence
 from typing import Final, Self

@@ -1,7 +1,5 @@
 """Puts a dump together, in the layout of mysqldump's, which people and earlier releases know."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """The connection that a dump reads, and the settings under which it is read and loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

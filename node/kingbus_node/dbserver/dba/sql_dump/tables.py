@@ -1,7 +1,5 @@
 """A table as SHOW CREATE TABLE and SHOW COLUMNS describe it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from typing import Final

@@ -4,8 +4,6 @@ A statement cannot set such a column. If its formula depends on the time zone, a
 of the session which wrote the row. So each row is loaded under a time zone that gives the same value again.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ A view needs the views that it selects from. The server also looks up the define
 it calls, but a dump's accounts take effect only after the load. So these objects are SQL SECURITY INVOKER at first.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ same command continues after a kill.
 A standby has no commits, and lists the server first: the leader then records the fill's proof, which a takeover needs.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ Unlike ``candidates add``, it changes none of the cluster's settings, never dele
 the administrator's password only to servers to which the nodes would send theirs.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path

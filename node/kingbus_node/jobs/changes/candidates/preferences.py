@@ -3,8 +3,6 @@
 An empty key is removed, because nodes of earlier releases refuse it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

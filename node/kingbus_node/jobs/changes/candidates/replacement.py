@@ -4,8 +4,6 @@ One connection checks the server, lists its data and drops that. So if another s
 recreated pod does, the command fails instead of emptying it.
 """
 
-from __future__ import annotations
-
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.databases import drop_databases, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

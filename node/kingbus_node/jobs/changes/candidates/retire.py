@@ -3,8 +3,6 @@
 The server is closed to writes while the files still list it, so a kill never leaves one that is open and unwatched.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass

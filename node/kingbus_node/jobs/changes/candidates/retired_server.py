@@ -1,7 +1,5 @@
 """Leaves a server in a safe state when failover stops managing it. Functions raise ServerError."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The job ``kingbus candidates tune``, which sets up parallel apply on a server that failover already manages."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

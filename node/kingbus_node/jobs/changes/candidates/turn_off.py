@@ -5,8 +5,6 @@ has stopped waiting, so no commit hangs. A server stays listed until it has its 
 continues after a kill, and finishes a server that was away.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ binlog, the change would hit the accounts of another cluster that is a standby o
 Each step compares the stored hashes with the passwords, so it can be repeated, and needs no login that would fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -3,8 +3,6 @@
 They raise OperationError, AdminError, ConfigError and OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

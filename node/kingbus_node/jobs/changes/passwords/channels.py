@@ -1,7 +1,5 @@
 """Changes the password with which a replica logs in to the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import Final
@@ -102,7 +100,7 @@ class ClusterChannels:
         change = dialect.change_source({"PASSWORD": session.secret(password.decode())}, name)
         try:  # as one batch, which the server finishes even if this process is killed
             session.run(*stop, change, *start, timeout=_STOP_TIMEOUT)
-        except (QueryError, Refused):
+        except QueryError, Refused:
             # The server has refused a statement of the batch, perhaps after it had stopped the threads.
             session.run(*start)
             raise

@@ -1,7 +1,5 @@
 """Gives a running cluster its first read-only token. No client has an old one, so that takes only one step."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds the secrets in a cluster's files, and who checks each: the nodes, the servers, or both."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

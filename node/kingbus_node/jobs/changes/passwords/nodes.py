@@ -1,7 +1,5 @@
 """The running nodes, as a change of their secrets needs them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from http import HTTPStatus

@@ -5,8 +5,6 @@ exist from before any server has the new value until none has the old one. The p
 and the nodes do not get them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field

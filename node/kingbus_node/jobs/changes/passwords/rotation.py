@@ -8,8 +8,6 @@
 All secrets of a run take each step together, so the nodes get their files three times, however many there are.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ A replica may lack the account, or have it already, and no statement may stop it
 and uses only statements that then cannot fail: ALTER USER, GRANT, and a REVOKE that follows the same GRANT.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.dbserver.dba.credentials import insists_on_text

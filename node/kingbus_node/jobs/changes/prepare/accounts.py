@@ -5,8 +5,6 @@ transaction, a privilege that only one release knows stops no replica, and nothi
 without failover, see `shared_account`.
 """
 
-from __future__ import annotations
-
 import secrets
 import string
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Makes a candidate that reads the cluster by file and position go by GTID, as a promotion needs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet

@@ -3,8 +3,6 @@
 Only MySQL's UUIDs prove a relation. MariaDB servers everywhere have GTIDs such as 0-1-100, so their tables count too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kingbus_node.dbserver.comparison.lineage import Lineage, trace_lineage

@@ -1,7 +1,5 @@
 """The nodes' own checks of a server, run from the command line with the nodes' accounts."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import uuid

@@ -2,8 +2,6 @@
 OperationError, ConfigError and OSError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

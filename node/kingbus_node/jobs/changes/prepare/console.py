@@ -1,7 +1,5 @@
 """The changes that only a provider's console can make, in that provider's words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 

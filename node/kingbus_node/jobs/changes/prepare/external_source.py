@@ -3,8 +3,6 @@
 Its account is the user's, and becomes the nodes' as it is. Nothing here changes that server.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

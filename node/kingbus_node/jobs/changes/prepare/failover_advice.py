@@ -1,7 +1,5 @@
 """Names the accounts that weaken a failover, and that only the DBA can judge."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final

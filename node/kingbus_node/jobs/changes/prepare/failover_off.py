@@ -3,8 +3,6 @@
 It is written before failover changes anything. A restart would restore most of them too, but not the persisted ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -2,8 +2,6 @@
 having every commit, so the cluster must not acknowledge in its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -7,8 +7,6 @@ A replica refuses a source whose mode is two steps from its own, and the nodes r
 last polled. So the cluster takes the last two steps too, by being waited for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The reasons not to turn GTIDs on: applications that would be refused, and replicas that could not follow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The DBA's password goes only to a server that the user has named. Anyone with a 
 cluster, and would get the DBA's if its address were trusted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -97,7 +95,7 @@ def _unknown_replicas(server: ServerPlan, expected: int, known: Collection[str])
         return
     try:
         registered = read_registered_replicas(server.session)
-    except (QueryError, Refused):
+    except QueryError, Refused:
         if len(readers) > expected:
             yield f"{server.address} has replicas, which your account may not list. Name each with --replica HOST:PORT"
         return

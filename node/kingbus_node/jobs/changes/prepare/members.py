@@ -4,8 +4,6 @@ Any account that may replicate can register any address. So such an address gets
 account, which allows no more than that, and never the DBA's.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -97,7 +95,7 @@ class Members:
         session = self._source.session
         try:
             registered = read_replica_addresses(session)
-        except (QueryError, Refused):  # the DBA's account may not list them
+        except QueryError, Refused:  # the DBA's account may not list them
             return []
         dumps = [(dump.user, dump.host.rpartition(":")[0] or dump.host) for dump in read_binlog_readers(session)]
         cluster_hosts = {host for user, host in dumps if user == self._account.user}

@@ -5,8 +5,6 @@ passwords are on disk before an account has them, and the servers are ready befo
 node may notice at once.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ replicate temporary tables. Sessions keep their format until they end, so ROW go
 restart that failover needs anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The facts that ``source prepare`` and ``candidates retire`` need about a cluster that is already running."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The plan for one server: the settings that it lacks, and which of them can be changed while it runs."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Collection, Mapping

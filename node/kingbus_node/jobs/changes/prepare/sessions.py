@@ -1,7 +1,5 @@
 """Logs in to the source and the candidates, and refuses failover where a provider or a group has its own."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Iterator, Mapping, Sequence

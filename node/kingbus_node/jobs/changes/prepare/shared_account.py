@@ -4,8 +4,6 @@ and every member of a group gets it, also those that are out of reach or are add
 Each GRANT follows a CREATE USER IF NOT EXISTS, so a replica applies it whether or not it has the account.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ With those, a source is replaced even if systemd restarts it at once. It then of
 new source has no candidate until those are undone. With the long wait, it would simply have stayed the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Only a running cluster knows that for sure, because its files keep ``source.standby`` after the takeover.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Say beforehand when the source's binlog will lack the old values that ``kingbus binlogs undo`` needs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan

@@ -4,8 +4,6 @@ An account on the source changes before the nodes' files do, so that no user get
 step compares what exists with what is wanted, so a command that was killed can be run again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The users in a cluster's directory, and their password files. Changes go into `ClusterFiles`, and wait there."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -8,8 +8,6 @@
 5. No view or MERGE table is granted that may read a hidden table. So rule 3 also applies to a database with one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

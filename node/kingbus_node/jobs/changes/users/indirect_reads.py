@@ -3,8 +3,6 @@
 A view reads with its definer's privileges, and a MERGE table needs none on its parts. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Logs in to the nodes as a user's client will, and through them to the source."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import Final

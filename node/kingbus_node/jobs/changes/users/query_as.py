@@ -3,8 +3,6 @@
 An account is changed or dropped only if ``users add`` has recorded a password for it, which it still accepts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kingbus_node.binlog.filtering.tables import TableFilter
@@ -129,7 +127,7 @@ class QueryAs:
             self._session.perform(lambda: self._users.files.write_now(self._file, password), preview=lambda: None)
         try:
             at_source.create()
-        except (QueryError, Refused):  # such as a password that the server's policy refuses
+        except QueryError, Refused:  # such as a password that the server's policy refuses
             self._take_back(at_source)
             raise
         if leak := self._session.after_changes(lambda: at_source.find_leak(tables)):

@@ -4,8 +4,6 @@ It goes through the binlog. So every candidate has it, also one that is away or 
 transaction.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

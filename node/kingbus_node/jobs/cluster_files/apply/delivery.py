@@ -1,7 +1,5 @@
 """Brings one host's files from the cluster's directory to that host."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import replace

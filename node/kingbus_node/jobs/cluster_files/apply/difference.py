@@ -1,7 +1,5 @@
 """Compares a host's files with those that it should have, and with those that were last installed there."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -38,7 +36,7 @@ class HostRecord:
             stored = json.loads(_record_file(home).read_bytes())
             unstored = [key for key in stored["unstored"] if key in KEYS]
             return cls(dict(stored["digests"]), stored["new_settings"], stored["new_unit"], unstored)
-        except (FileNotFoundError, ValueError, LookupError, TypeError):  # as for a host of an earlier release
+        except FileNotFoundError, ValueError, LookupError, TypeError:  # as for a host of an earlier release
             return cls()
 
     def write(self, home: Path) -> None:

@@ -1,7 +1,5 @@
 """Handles the edits of a cluster's shared configuration that a delivery alone would leave without effect."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

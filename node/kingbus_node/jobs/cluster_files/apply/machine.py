@@ -1,7 +1,5 @@
 """The commands that run as root on a node's host. File contents travel as files, never as arguments."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import select
@@ -14,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, write_private
@@ -38,8 +36,6 @@ _MARK: Final = "kingbus:"  # a login script or a banner may print other lines
 _PROLOGUE: Final = f"set -e\necho\necho {_MARK} >&2"
 _LOGIN: Final = threading.Lock()  # ssh may ask on the terminal about a host key, or for a password
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 _ADD_USER: Final = (
     "id kingbus >/dev/null 2>&1 || useradd --system --home-dir /var/lib/kingbus --shell /usr/sbin/nologin kingbus"
@@ -62,7 +58,7 @@ from kingbus_node.serve import users
 users.load_users(config.load(pathlib.Path("{CONFIGURATION}")).serve.users_file)'"""
 
 
-def in_parallel(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+def in_parallel[Item, Result](work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
     """Work on all items at once. When all have ended, return the results in their order, or raise the first error."""
     with ThreadPoolExecutor() as threads:
         return list(threads.map(work, items))

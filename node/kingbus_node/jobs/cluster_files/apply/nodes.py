@@ -1,7 +1,5 @@
 """Finds the nodes of a cluster's directory, and checks that they are the cluster that the CLI talks to."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass

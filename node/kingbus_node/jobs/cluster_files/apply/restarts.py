@@ -1,7 +1,5 @@
 """Restarts nodes one at a time, the leader last, and only while the others keep the quorum."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Each run compares the hosts with the directory, and asks the nodes what waits fo
 kill or a host that was down has left.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

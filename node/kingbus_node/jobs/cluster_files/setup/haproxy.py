@@ -4,8 +4,6 @@ HAProxy polls each node by itself, so that a silent one delays nothing, and keep
 that variable routes: the states of HAProxy's servers would not do, because they all start as UP.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ A new host's directory is a whole copy, with its own names and certificates.
 The directories contain secrets, so only their owner can read them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import errno
@@ -135,7 +133,7 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
 def is_this_machine(host: str) -> bool:
     try:
         return _can_bind(_address(host))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 

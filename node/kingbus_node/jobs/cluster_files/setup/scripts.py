@@ -1,7 +1,5 @@
 """The shell scripts of ``kingbus setup``: one installs and starts the nodes, and one points the CLI at them."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path

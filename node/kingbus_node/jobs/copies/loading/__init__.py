@@ -20,8 +20,6 @@ Tests: ``tests/unit/copies/test_dump_pieces.py``, ``tests/integration/restore/te
 - Refused objects and rows: ``tests/integration/restore/test_odd_objects.py``
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 DEFAULT_CONNECTIONS: Final = 4

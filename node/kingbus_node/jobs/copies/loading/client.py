@@ -1,7 +1,5 @@
 """Feeds SQL to the server's own client program, and reads its errors."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """Runs the statements of several tables on several connections, each with a thread of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Sequence

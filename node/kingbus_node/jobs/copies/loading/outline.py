@@ -3,12 +3,11 @@
 Stored, it is the line ``kingbus-outline 1``, and then one `OutlineEntry` on each line, as a JSON array.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from typing import Final, NamedTuple, Self
 
 from pymysql.charset import charset_by_name
@@ -20,7 +19,6 @@ from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.fingerprints.model import Kind
 from kingbus_node.jobs.copies.loading.pieces import CODE_COMMENT, DumpPiece, PieceKind, read_pieces
 from kingbus_node.util.sql_syntax import ANSI_QUOTES, NO_BACKSLASH_ESCAPES
-from kingbus_node.util.zstd import zstd
 
 SESSION: Final = "session"
 """The `OutlineEntry.kind` of a statement that every load needs."""
@@ -114,7 +112,7 @@ class DumpOutline:
             if self.unread_at is None:
                 try:
                     self._add(piece)
-                except (NotUnderstoodError, RecursionError):
+                except NotUnderstoodError, RecursionError:
                     # The outline ends here, but the dump's chunks are still passed on.
                     self.unread_at = self._offset
             self._offset += len(piece.text)

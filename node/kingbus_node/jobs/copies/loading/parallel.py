@@ -9,8 +9,6 @@
    with less work than inserting does, and with far less once it outgrows the buffer pool.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

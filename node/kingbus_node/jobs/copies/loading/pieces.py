@@ -6,8 +6,6 @@ the first line that ends in a semicolon. Other statements are read as the server
 Reading the rows with the tokenizer of `util.sql_syntax` would take over 100 times as long.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto

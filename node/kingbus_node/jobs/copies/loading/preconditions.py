@@ -2,8 +2,6 @@
 change it. This is done by the load and not by the dump, so that it holds for the dumps of every tool and release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

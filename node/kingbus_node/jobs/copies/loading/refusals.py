@@ -1,7 +1,5 @@
 """The objects and rows that a server has refused during a load, in words for the user."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 import threading

@@ -1,7 +1,5 @@
 """Stores what can be stored of a table whose INSERT or definition the server has refused."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

@@ -7,8 +7,6 @@
    or in a part of the dump that is not understood.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Decides from a table's CREATE TABLE, as SHOW CREATE TABLE prints it, how its rows may be inserted."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise

@@ -3,8 +3,6 @@
 The former cannot be expected to match: not every server needs them, and one password gets another hash each time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 `verify_replica` records each result in the cluster's log, which keeps a server that differs from being promoted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field

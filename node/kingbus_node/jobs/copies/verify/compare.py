@@ -1,7 +1,5 @@
 """Runs the comparison of two servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from typing import Final

@@ -4,8 +4,6 @@ No snapshot holds a definition still, and an object that does not exist cannot b
 readings in a row show the same definitions, and the source has started no DDL of that kind meanwhile.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

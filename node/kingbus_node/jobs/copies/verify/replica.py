@@ -1,7 +1,5 @@
 """The job of ``kingbus replicas verify``: finds the source, the filters and the marks, and runs the comparison."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
@@ -144,7 +142,7 @@ class _ReplicaCheck:
         stand_still = _stand_still_together(replica, other)
         try:
             cluster = read_cluster(self._client)
-        except (OperationError, NoResponseError):
+        except OperationError, NoResponseError:
             # No node answers, or the cluster has no binlogs yet. Two servers that stand still can do without it.
             if stand_still:
                 return None, other.address

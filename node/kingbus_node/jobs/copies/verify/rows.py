@@ -5,8 +5,6 @@ could not change the rows until both snapshots had begun, and then the others di
 that. Where that fails, it cuts the ranges into ever smaller ones without a lock, and locks the few rows that remain.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

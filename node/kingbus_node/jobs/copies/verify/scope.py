@@ -1,7 +1,5 @@
 """Chooses the objects to compare: by name, by the user's patterns, and by a replica's filters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Methods raise ServerError and OperationError.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing

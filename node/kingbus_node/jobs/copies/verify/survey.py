@@ -1,12 +1,10 @@
 """Reads both servers once, at the same time and without a lock, and collects whatever is not equal."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from pymysql.constants import ER
 
@@ -20,8 +18,6 @@ from kingbus_node.jobs.copies.verify.servers import Servers
 _SNAPSHOT_LIFETIME: Final = 30.0  # seconds. While a snapshot is open, its server cannot purge old row versions
 _LOCKING_LIFETIME: Final = 0.5  # the same for one that `keeps_locks`: other sessions queue behind waiting DDL
 _LISTING_ATTEMPTS: Final = 10
-
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -56,7 +52,7 @@ def _have_same_columns(original: Table, copy: Table) -> bool:
     return original.digests.get(Part.COLUMNS) == copy.digests.get(Part.COLUMNS)
 
 
-def _listing(read: Callable[[], _T]) -> _T:
+def _listing[T](read: Callable[[], T]) -> T:
     """Return the result of `read`, repeating it if a database is dropped meanwhile."""
     for _ in range(_LISTING_ATTEMPTS):
         try:

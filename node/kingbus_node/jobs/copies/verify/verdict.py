@@ -1,10 +1,7 @@
 """The result of comparing two running servers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
-from typing import TypeAlias
 
 from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
 from kingbus_node.util.problems import Text
@@ -29,7 +26,7 @@ class Uncompared:
         return f"{self.name.label} could not be compared: {self.reason}"
 
 
-Finding: TypeAlias = Difference | Uncompared
+type Finding = Difference | Uncompared
 
 
 @dataclass(slots=True)

@@ -5,8 +5,6 @@ therefore takes one named lock in the clone's session, which outlives it, and on
 not. A session that has the first while nobody has the second was abandoned.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

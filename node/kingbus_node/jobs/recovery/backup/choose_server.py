@@ -1,7 +1,5 @@
 """Chooses the server to back up, if the user names none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace

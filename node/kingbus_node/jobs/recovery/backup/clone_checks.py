@@ -1,7 +1,5 @@
 """Refuses a server whose clone would be incomplete or unsafe, and bounds the GTIDs of a clone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Acts as the recipient of a MySQL clone, and cuts what the donor sends into the parts of a backup."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

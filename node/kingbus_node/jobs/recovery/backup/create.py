@@ -1,7 +1,5 @@
 """Takes a backup: streams a dump, a clone or a command's output into the archive, and then writes the manifest."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The job of ``kingbus backup delete``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

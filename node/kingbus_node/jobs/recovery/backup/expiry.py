@@ -5,8 +5,6 @@ they would by a bucket's lifecycle rule. So nodes of every release see expiry an
 part leaves gaps. Those precede everything that is needed, and the next run deletes the objects between them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

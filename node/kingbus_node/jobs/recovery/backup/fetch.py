@@ -1,7 +1,5 @@
 """The job of ``kingbus backup fetch``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -3,8 +3,6 @@
 In the store, an archive before its first upload looks like a wrong ``archive.url``. Only the cluster can tell which.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decides whether the other backups can take the place of one that is to be deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The job of ``kingbus backup prune``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Decides whether a scheduled backup is due, which host takes it, and into which archive."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Final

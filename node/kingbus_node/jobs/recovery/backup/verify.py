@@ -1,7 +1,5 @@
 """The job of ``kingbus archive verify``: reads binlogs and backups, and reports the times that can be restored."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Build the BINLOG statements that undo changes, and refuse a server that would not run them as they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

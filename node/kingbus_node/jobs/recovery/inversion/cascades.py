@@ -1,7 +1,5 @@
 """Find the tables in which a foreign key may have changed rows. The binlog does not show such changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

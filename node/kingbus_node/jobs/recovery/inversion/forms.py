@@ -4,12 +4,10 @@ SQL's ``=`` is not exact: it ignores case and trailing spaces, and takes -0 for 
 compared by the client. A long string's form is its SHA-256, unless rows are looked up by it. No form has a comma.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_map import INTEGERS, Column, ColumnType
@@ -21,7 +19,7 @@ EXACT_SESSION: Final = "SET SESSION time_zone = '+00:00', sql_mode = 'ALLOW_INVA
 """Forms and literals need UTC, in which no hour occurs twice, and every value that a column can hold."""
 NULL: Final = "N"
 
-Forms: TypeAlias = tuple[str, ...]
+type Forms = tuple[str, ...]
 
 _T = ColumnType
 _NUMBERS: Final = (*INTEGERS, _T.YEAR, _T.DECIMAL)

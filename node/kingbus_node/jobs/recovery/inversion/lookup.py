@@ -1,7 +1,5 @@
 """Fetch the forms of rows by their keys, many keys in each query. The session must have run `forms.EXACT_SESSION`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Log rotation and monitoring agents run them on replicas, where read_only allows 
 recognised counts as a change: REPAIR TABLE may drop rows, and MariaDB's ANALYZE UPDATE executes its statement.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ For a rewind, NOT_LAST, CASCADE, GENERATED_COLUMN and BINLOG_FILTER are only dou
 be compared with the source afterwards.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason

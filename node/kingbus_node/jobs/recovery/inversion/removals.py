@@ -1,7 +1,5 @@
 """Recognise the DDL that only removes rows, with or without their tables. A backup can give those back. No I/O."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

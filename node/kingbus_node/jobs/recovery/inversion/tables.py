@@ -1,7 +1,5 @@
 """Match a table's definition with its row events, and refuse a table whose changes cannot be undone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -142,7 +140,8 @@ def _check_columns(
 ) -> None:
     """Check that the events have `columns`, followed by that many `hidden` ones. Images may lack the `optional`."""
     name = mapped.map.name
-    if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
+    are_same = map(_is_same, mapped.map.columns, columns, strict=False)
+    if len(mapped.map.columns) != len(columns) + hidden or not all(are_same):
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
     if any(position in mapped.absent and column not in optional for position, column in enumerate(columns)):
         raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")

@@ -1,7 +1,5 @@
 """Read transactions from their events: what each changed, and whether its events are enough to undo it. No I/O."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Chooses what ``backup verify`` proves: the backup to load, and the one to whose position it is replayed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Names what a restore cannot make equal to the source, and cannot compare either."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

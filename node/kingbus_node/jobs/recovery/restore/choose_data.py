@@ -4,8 +4,6 @@ A run continues the work of an interrupted one where that is safe. Otherwise it 
 that a restore has put there. Nothing here changes the server.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, assert_never

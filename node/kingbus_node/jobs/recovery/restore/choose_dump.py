@@ -1,7 +1,5 @@
 """Chooses the backup that ``restore --into`` loads: from the archive, or a file."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cache, partial
 from pathlib import Path
@@ -173,7 +171,7 @@ def _newest_state(restore: Restore) -> LogState:
     """Return the archive's last state. A difference is often found long after it arose, and so after the target."""
     try:
         return end_state(restore.catalog)
-    except (ObjectError, ColdObjectError):  # an object after the target must not prevent a restore
+    except ObjectError, ColdObjectError:  # an object after the target must not prevent a restore
         return restore.state
 
 

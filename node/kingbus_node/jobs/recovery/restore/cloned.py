@@ -2,8 +2,6 @@
 persisted settings outlast that, so the state is the note of the journal's restart mark. Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import astuple, dataclass
 from typing import Final, Self

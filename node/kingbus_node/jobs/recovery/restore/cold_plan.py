@@ -1,7 +1,5 @@
 """Names the cold objects of a restore whose target has been found: the parts of its backup, and its binlogs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

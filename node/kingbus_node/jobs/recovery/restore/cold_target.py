@@ -4,8 +4,6 @@ If the target itself is in cold storage, there is no plan yet. The backup is the
 its parts and its binlogs are thawed together with the target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Tells from a server's journal and facts where ``restore --into`` begins or resumes. This module is pure."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

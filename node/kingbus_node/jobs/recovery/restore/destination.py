@@ -1,7 +1,5 @@
 """Inspect the server that a restore writes to, and refuse it if it is in use or has data that must not be lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
@@ -84,7 +82,7 @@ class Destination:
         catalog = self._restore.catalog
         try:
             backup = BackupStore(catalog.bucket, catalog.keys).get(backup_id)
-        except (NoObjectError, ColdObjectError, ObjectError):
+        except NoObjectError, ColdObjectError, ObjectError:
             # The id is that of no backup, as for a dump file, or the manifest is in cold storage or damaged.
             return None
         return backup if backup.kind is BackupKind.CLONE else None

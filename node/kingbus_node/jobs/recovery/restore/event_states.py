@@ -4,8 +4,6 @@ A replica gives every event that a replicated statement creates or alters the st
 statement says. So the source's status has to be read from the statements themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

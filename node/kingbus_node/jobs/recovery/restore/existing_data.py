@@ -1,7 +1,5 @@
 """Find the GTIDs from which a replay continues on a server that has data, or refuse to continue there."""
 
-from __future__ import annotations
-
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.cluster.filtered_replicas import find_filtered
 from kingbus_node.dbserver.comparison.compare import compare, has_reached

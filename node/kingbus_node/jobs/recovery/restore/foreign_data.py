@@ -1,7 +1,5 @@
 """Find the data that somebody else has added to a server since a restore loaded it."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@
 the command can be killed at any point and run again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import sqlite3
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar, assert_never
+from typing import Final, NamedTuple, assert_never
 
 from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.positions import file_position
@@ -70,8 +68,6 @@ from kingbus_node.util.problems import Message, Text
 _ONLY_OUR_WRITES: Final = {"super_read_only": "OFF", "read_only": "ON"}
 _NOT_CLONED: Final = (Reason.LOAD, Reason.BACKUP, Reason.REPLICATION)
 """The failures after which a clone has certainly not finished."""
-
-_Plan = TypeVar("_Plan", LoadDumpPlan, ClonePlan, ReplayOnlyPlan)
 
 
 class _Serving(NamedTuple):
@@ -302,7 +298,9 @@ class RestoreInto:
             )
         return own
 
-    def _settle_clone(self, plan: _Plan, own: OwnParts | None = None) -> _Plan:
+    def _settle_clone[Plan: (LoadDumpPlan, ClonePlan, ReplayOnlyPlan)](
+        self, plan: Plan, own: OwnParts | None = None
+    ) -> Plan:
         """Make a server that a clone has restarted fit for the next steps, and return the plan with its new journal.
 
         The journal replaces the clone's note, the donor's channels are deleted, and the server gets its `own` accounts

@@ -1,7 +1,5 @@
 """The jobs of ``kingbus restore``. Both raise OperationError, ConfigError, StoreError and OSError."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager

@@ -5,8 +5,6 @@ skipped transaction had changed writes the skipped values too. Other dependencie
 change to a row that is missing, and at an insert of a key that exists, and it runs logged statements again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """The port on which ``restore --into`` serves its log, and the server's connection back to it."""
 
-from __future__ import annotations
-
 import errno
 import math
 from dataclasses import replace

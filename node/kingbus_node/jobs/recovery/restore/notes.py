@@ -1,7 +1,5 @@
 """Writes the notes with which a restore ends. Functions raise ServerError and StoreError."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

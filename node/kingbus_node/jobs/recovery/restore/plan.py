@@ -11,12 +11,10 @@ on which that replay begins:
 Each has a `dump` and `tables`, which are None where its kind cannot have them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import ClassVar, NamedTuple, TypeAlias
+from typing import ClassVar, NamedTuple
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.executed import ExecutedSet
@@ -235,9 +233,9 @@ class NothingToDoPlan(_Plan):
     dump: ClassVar[None] = None
 
 
-ChangingPlan: TypeAlias = LoadDumpPlan | ClonePlan | ReplayOnlyPlan
+type ChangingPlan = LoadDumpPlan | ClonePlan | ReplayOnlyPlan
 """The kinds of plan that change the server."""
-RestorePlan: TypeAlias = ChangingPlan | NothingToDoPlan
+type RestorePlan = ChangingPlan | NothingToDoPlan
 
 
 def is_restored(plan: RestorePlan, table: TableName) -> bool:

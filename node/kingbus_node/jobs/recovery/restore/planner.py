@@ -4,8 +4,6 @@ The planner checks that the server may be written to, lets `choose_data` find th
 returns the kind of plan that fits this data.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kingbus_node.archive.backups import is_backup_id

@@ -1,7 +1,5 @@
 """The record of an unfinished ``restore --into`` on a server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kingbus_node.jobs.copies.fill import FillJournal

@@ -1,7 +1,5 @@
 """Takes a server through a restore's log, leaving out the transactions that are to be skipped."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kingbus_node.archive.patient_bucket import is_awaited

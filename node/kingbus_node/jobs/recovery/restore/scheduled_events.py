@@ -1,7 +1,5 @@
 """Keeps a server's scheduled events from running during a restore, and then gives them the source's status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import takewhile

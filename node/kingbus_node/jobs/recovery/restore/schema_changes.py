@@ -1,7 +1,5 @@
 """Finds the CREATE, ALTER and DROP statements in a restore's log."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

@@ -7,8 +7,6 @@ The script is frozen: it keeps working, byte for byte, and gets no new features.
 these three modules have their own statements and lists instead of `dbserver`'s, and a test pins their output.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import textwrap

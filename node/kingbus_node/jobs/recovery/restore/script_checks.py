@@ -3,8 +3,6 @@
 The server's own wait functions mean "at least", and it applies a log under any settings, so it notices few of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ They are the script's own, so that it stays the same when ``restore --into`` lea
 them, see `dbserver.dba.settings`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -7,8 +7,6 @@ The log is a sequence of numbered entries, of which those of the kind DATA hold 
 of entries as objects. To purge this log only means to serve it from a later file on: nothing in the archive is deleted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Check the transactions that ``restore --skip-gtid`` names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Decides whether a replay can take a copy at a given position to the restore target, and where that replay starts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -14,8 +14,6 @@ of a large one. An object's metadata has a snapshot of the log's state before it
 its entries arrived at the cluster. A reset of the log begins a new *history*, in which GTIDs can recur.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -185,7 +183,7 @@ class TargetResolver:
             return None
         try:
             return self._search(target, 1, self._archive_end)
-        except (_EarlierError, _LaterError):
+        except _EarlierError, _LaterError:
             # Only a search that has met an object in cold storage raises these.
             cold = self._cold[0]
         # `until` is the caller's estimate of an entry after the target, for its second attempt.

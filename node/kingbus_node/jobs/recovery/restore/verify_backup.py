@@ -1,7 +1,5 @@
 """Carries out ``backup verify``: a restore into a spare server, which must then equal the next backup."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Collection

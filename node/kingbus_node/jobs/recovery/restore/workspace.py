@@ -1,7 +1,5 @@
 """The working directory, errors and waits that a restore and the verification of a backup share."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import tempfile

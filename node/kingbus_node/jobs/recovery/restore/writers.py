@@ -1,7 +1,5 @@
 """Finds the server ids that a restored server must not have: a replica drops the events that carry its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The tables that are compared with the source after a rewind, and whether the rewind depends on that. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self

@@ -4,8 +4,6 @@ It logs in with the nodes' admin account, and asks the core process what the com
 when the core process exits, hangs or stops leading. That is as safe as killing the command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import select

@@ -4,12 +4,9 @@ There are two signs of unlogged data. A MySQL dump leaves another server's GTIDs
 ``sql_log_bin = 0`` leaves no GTID, so it shows only as tables of a former source that no binlog accounts for.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
-from typing import TypeAlias
 
 from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.constants import FIRST_POSITION
@@ -46,7 +43,7 @@ from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words
 
-_Contents: TypeAlias = Mapping[str, Collection[TableName]]  # the tables and views of each database
+type _Contents = Mapping[str, Collection[TableName]]  # the tables and views of each database
 
 
 def _imported_gtids(server: Queries, cluster: ClusterView) -> GtidSet:

@@ -4,8 +4,6 @@ The GTIDs at the start of each binlog file tell which files to read. After a cra
 a large file. The cluster keeps the source's positions, so it knows where the last transaction before them is.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

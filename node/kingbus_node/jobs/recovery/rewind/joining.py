@@ -1,7 +1,5 @@
 """Makes a server whose data is right a replica that has caught up, and checks in advance that this can be done."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final

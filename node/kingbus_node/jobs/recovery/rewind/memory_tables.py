@@ -4,8 +4,6 @@ A restart empties them, but the server logs that only when it first opens each. 
 transaction, which must come before the rewind and not at some time after it.
 """
 
-from __future__ import annotations
-
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dialect import quote_name

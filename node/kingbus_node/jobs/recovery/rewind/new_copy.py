@@ -1,7 +1,5 @@
 """The data with which a rebuild replaces a server's."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """How far a rewind or a rebuild has come, and the record on the server that tells so. No I/O."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum, auto
 from typing import Any, Self

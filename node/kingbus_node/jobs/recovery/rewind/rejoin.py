@@ -1,7 +1,5 @@
 """The job of ``kingbus source rejoin`` with ``--rewind`` or ``--rebuild``."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial

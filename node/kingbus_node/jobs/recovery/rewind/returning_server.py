@@ -1,7 +1,5 @@
 """The server that is to rejoin: its state, the checks on its role, and the changes that rewind and rebuild share."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import replace

@@ -8,8 +8,6 @@ nothing, as the source is unavailable   is marked as not compared   says so; wit
 After a failure the journal stays, so the next run compares again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
@@ -87,7 +85,7 @@ class SourceComparison:
         """Raise CannotUndoError if the block fails because the source's transactions do not fit the rewound rows."""
         try:
             yield
-        except (CannotUndoError, ServerError):
+        except CannotUndoError, ServerError:
             # The comparison's own refusal and the errors of this session say nothing about the applier.
             raise
         except Exception as error:  # also the leader's refusal, whose type is its own choice

@@ -14,8 +14,6 @@ A refusal leaves the server as it was. So the undo is rehearsed while replicatio
 deleted after that. Only a difference from the source is found later than that.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace

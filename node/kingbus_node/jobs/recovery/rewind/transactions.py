@@ -1,7 +1,5 @@
 """Read the transactions of a rewind into memory. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -6,8 +6,6 @@ committed, so no setting and no fault of the applier can lead to a wrong result 
 transactions may have changed is left to the comparison with the source: see `Undo.affected`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,14 +4,12 @@ An object may hold a hundred thousand entries of one transaction each, so their 
 Their checksums are not computed again: the uploader did that, and an object's own checksum covers it from then on.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -39,8 +37,6 @@ _HEADER: Final = np.dtype(
 """The fields of `store.entry.Header` that are needed here."""
 _LENGTHS: Final = struct.Struct("<56xIII")
 _PACKET: Final = np.dtype([("packet", "<u4")])
-
-_T = TypeVar("_T")
 
 
 class _Events(NamedTuple):
@@ -147,7 +143,7 @@ class ArchivedBinlogs:
         yield from breaks
 
 
-def _read_ahead(items: Iterator[_T]) -> Iterator[_T]:
+def _read_ahead[T](items: Iterator[T]) -> Iterator[T]:
     """Yield `items`, while another thread downloads and unpacks the next one."""
     pool = ThreadPoolExecutor(1, "read-ahead")
     try:

@@ -1,7 +1,5 @@
 """Reads a cluster's binlogs for a search or an undo. The node only sends files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, dropwhile
 from typing import Final
@@ -82,7 +80,7 @@ class ServedBinlogs:
         """Return the first transaction from `second` on; None if that is before or after all binlogs."""
         try:
             return self._client.find_time(second)
-        except (NoResponseError, AccessDeniedError):  # these are failures of the request, and no answer about the time
+        except NoResponseError, AccessDeniedError:  # these are failures of the request, and no answer about the time
             raise
         except AdminError:  # the node has answered, and has no position for that time
             return None

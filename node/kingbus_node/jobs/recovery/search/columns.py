@@ -1,7 +1,5 @@
 """Select the updates that have changed some columns. Where that cannot be told, an update is selected."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The job of ``kingbus binlogs search``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The input, the criteria and the results of a search."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -4,13 +4,11 @@
 numpy to pass on only the events of a block that can matter.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 
@@ -65,7 +63,7 @@ _CACHED_TABLES: Final = 256
 _SUMMARY: Final = 1024  # the characters of a statement that a change keeps
 _XA_END: Final = re.compile(rb"XA (COMMIT|ROLLBACK) X'([0-9a-fA-F]*)',X'([0-9a-fA-F]*)',(\d+)")
 
-Watcher: TypeAlias = Callable[[Statement, str, FilePosition], None]
+type Watcher = Callable[[Statement, str, FilePosition], None]
 """Takes a statement, and the name and the start of its transaction."""
 
 
@@ -222,7 +220,7 @@ class Scanner:
             data[start + 4] != _TABLE_MAP or self._table(data[start + DEFINITION_AT : end]) is not None
             for start, end in zip(starts[firsts].tolist(), ends[firsts].tolist(), strict=True)
         ]
-        return np.array(wanted, np.bool_)[inverse]
+        return np.array(wanted, np.bool_).take(inverse)
 
     def _wanted_table(self, definition: bytes) -> _Table | None:
         """Return the table of a table map, or None if it does not meet the criteria."""

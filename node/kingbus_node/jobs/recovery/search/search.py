@@ -1,7 +1,5 @@
 """Runs a search over the runs and gaps of a cluster or an archive, and knows how much of the range it has covered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Keeps the matching events of one transaction, whose rows are shown only after they have been counted."""
 
-from __future__ import annotations
-
 import struct
 import tempfile
 from collections.abc import Iterable, Iterator

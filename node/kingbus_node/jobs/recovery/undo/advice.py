@@ -3,8 +3,6 @@
 A spare server is the empty server of --spare. The undo restores a backup on it, to get the rows that the binlog lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

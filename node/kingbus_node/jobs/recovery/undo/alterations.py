@@ -4,8 +4,6 @@ Column types cannot tell that: two columns of one type may have changed places, 
 Anything that is not recognised counts as a replacement of the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -37,7 +35,7 @@ def altered_tables(
             # Maintenance such as ANALYZE TABLE is DDL too, but changes no data.
             if found and not changes_no_data(statement) and not _keeps_table(parser):
                 altered |= dict.fromkeys(found, _read_alter(parser, statement))
-        except (NotUnderstoodError, RecursionError):  # then any table counts whose name is in the text
+        except NotUnderstoodError, RecursionError:  # then any table counts whose name is in the text
             # DML alters no table, even if it cannot be parsed. Without a parser, not even the verb is known.
             if parser is None or parser.verb not in _DML:
                 altered |= {table: None for table in tables if str(table.table).lower() in text.lower()}

@@ -10,8 +10,6 @@ A statement's shape is the list of the tables that it has changed, and how. --ta
 the rows that a trigger writes count as the type of the statement that fired it. A piece is some rows of one event.
 """
 
-from __future__ import annotations
-
 import pickle
 from bisect import bisect_right
 from collections import Counter, defaultdict
@@ -429,7 +427,7 @@ class _Updates:
         for at in positions:
             if at not in self._changes:
                 values = self._both.values(at)
-                self._changes[at] = np.fromiter(map(ne, values[:rows], values[rows:]), np.bool_, rows)
+                self._changes[at] = np.fromiter(map(ne, values[:rows], values[rows:], strict=True), np.bool_, rows)
             found |= self._changes[at]
         return found
 

@@ -1,7 +1,5 @@
 """Name the columns of old row events, from the source's present tables and the DDL in the log since."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import cache, lru_cache

@@ -1,7 +1,5 @@
 """The job of ``kingbus binlogs search --column``, which follows migrations as an undo does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 

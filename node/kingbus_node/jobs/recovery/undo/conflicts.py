@@ -1,7 +1,5 @@
 """List the rows that cannot be undone, and save the list as JSON lines."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import Counter

@@ -6,12 +6,10 @@ loses it. The holders of a value are the rows that have it in a unique key or as
 A unique key on an expression, a prefix or a hash is found to be taken only when the server rejects a row.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from pymysql.constants import ER
 
@@ -27,7 +25,7 @@ from kingbus_node.jobs.recovery.undo.ledger import KeyRule, Ledger, Role
 from kingbus_node.jobs.recovery.undo.mistake import Mistake
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 
-KeyMove: TypeAlias = tuple[Forms, int, int, int]
+type KeyMove = tuple[Forms, int, int, int]
 """A key's value without NULLs, a step, its chain, and +1 or -1."""
 
 _WEIGHTS_PER_QUERY: Final = 500

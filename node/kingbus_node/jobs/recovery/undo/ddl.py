@@ -1,7 +1,5 @@
 """Run the DDL of an undo on the source. It uses the undo's session, so that no statement outlasts the undo's lock."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

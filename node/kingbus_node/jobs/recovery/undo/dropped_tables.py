@@ -7,8 +7,6 @@ A part is the changes of one transaction to one table, and `rows_left` counts th
 that a DROP or a TRUNCATE has removed are a part too. An undo logs its progress in each part as the name of a savepoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Notice that a foreign key may have cascaded at the time of a mistake, although none would now."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kingbus_node.binlog.table_names import ChangeKind, TableName

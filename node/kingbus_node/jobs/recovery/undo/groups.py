@@ -1,7 +1,5 @@
 """The changes of a batch, gathered by table and kind, so that they can be handled column by column. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from itertools import chain, compress, repeat
@@ -70,7 +68,7 @@ class Group:
         positions = list(self.changed)
         before = self.before.columns
         after = self.after.columns
-        differences = (map(ne, before.values(position), after.values(position)) for position in positions)
+        differences = (map(ne, before.values(position), after.values(position), strict=True) for position in positions)
         return (frozenset(compress(positions, row)) for row in zip(*differences, strict=True))
 
     def subset(self, rows: Sequence[int]) -> Group:

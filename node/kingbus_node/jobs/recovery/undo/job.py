@@ -1,7 +1,5 @@
 """The job of ``kingbus binlogs undo``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 

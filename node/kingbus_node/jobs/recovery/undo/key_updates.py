@@ -1,7 +1,5 @@
 """Tell whether a row that is no longer found by its key was deleted. It may have another key, and still be wrong."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

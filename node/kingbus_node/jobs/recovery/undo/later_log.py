@@ -6,8 +6,6 @@ inside its transaction, and a replica logs it again. So the record is committed 
 needs no privilege, and leaves nothing on the server.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from enum import Enum, auto

@@ -12,8 +12,6 @@ A step is one change of one row. Steps are numbered in the order of the log, and
 The entries are in a temporary SQLite database, which goes to disk when it outgrows its cache.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections import Counter

@@ -7,8 +7,6 @@ A `Run` is consecutive events of one file, and a `Gap` a place at which events a
 archive stores the entries of the cluster's log, each of which can have several transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property

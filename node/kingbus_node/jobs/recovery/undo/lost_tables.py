@@ -1,7 +1,5 @@
 """Read from the spare server what a TRUNCATE or a DROP takes from a table besides its rows."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ A range with an open end, or one that is given as an age, has moved by the secon
 records the range in a `RangeRecord`, and the same search then keeps to that.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

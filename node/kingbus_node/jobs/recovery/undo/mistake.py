@@ -4,8 +4,6 @@ The changes of single rows are numbered in the order of the log. Such a number i
 one event, and a part is the changes of one transaction to one table.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import tempfile

@@ -1,12 +1,10 @@
 """One transaction of a mistake, and its changes to each table."""
 
-from __future__ import annotations
-
 import hashlib
 from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
@@ -14,7 +12,7 @@ from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.records import WHOLE, Numbering, ProgressRecord
 
-TableKind: TypeAlias = tuple[TableName, ChangeKind]
+type TableKind = tuple[TableName, ChangeKind]
 """A table and a kind of change to it."""
 
 

@@ -7,8 +7,6 @@ transaction, newest first. Applications keep writing, so each transaction locks 
 A step is skipped if its row has a conflict. It is needless if the row was repaired or deleted after the mistake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain, islice

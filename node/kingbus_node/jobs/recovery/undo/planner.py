@@ -5,8 +5,6 @@ The mistake is the transactions to undo, and a part is the changes of one of the
 backup is restored, to get the rows that the binlog lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace

@@ -10,8 +10,6 @@ names. If the changes are from a spare server, 10**18 is added to LEFT.
 ``kingbus_undo_range_WORDS_START_LAST`` says which range of time a search has covered.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from enum import IntEnum

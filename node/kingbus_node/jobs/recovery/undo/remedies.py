@@ -4,8 +4,6 @@ Numbers cannot tell which column holds the damage: it may have been written agai
 --keep-column is recommended only for the timestamps and counters that applications write with every save.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Find the keys that several changes of a mistake have, in bounded memory. No I/O but a temporary file."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterable, Iterator
 from functools import partial

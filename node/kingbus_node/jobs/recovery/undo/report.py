@@ -1,7 +1,5 @@
 """Tell the user about the conflicts of a plan."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path

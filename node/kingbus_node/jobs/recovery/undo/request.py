@@ -1,7 +1,5 @@
 """The user's choices for an undo, and its result."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -16,8 +16,6 @@ With --column or --keep-column, a table's `kept` columns are those that the user
 the kept ones that an update has changed together with a chosen input of the same formula.
 """
 
-from __future__ import annotations
-
 import json
 import pickle
 from abc import ABC, abstractmethod
@@ -25,7 +23,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -42,7 +40,7 @@ from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledge
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 
-_Row: TypeAlias = dict[int, str]
+type _Row = dict[int, str]
 """The forms of a row, by position."""
 
 _UNKNOWN: Final = "?"  # the form of a generated column that only the server can compute

@@ -9,8 +9,6 @@ A part is the changes of one transaction to one table. A spare server is the emp
 is restored. `DbaSession.perform` calls its action, or in a dry run its `preview`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress

@@ -9,8 +9,6 @@
 The decisions are made for the shape of a statement, which is the list of the tables that it has changed, and how.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Check that a server is the cluster's source and takes writes, and that the cluster has all that it has committed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

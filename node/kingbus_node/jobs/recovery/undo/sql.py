@@ -3,8 +3,6 @@
 It is exact under `SQL_SESSION`, except for the JSON documents that `check_spelling` refuses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress

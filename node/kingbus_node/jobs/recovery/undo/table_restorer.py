@@ -6,8 +6,6 @@
 4. A table that exists gets its former counter before its first row, so that no application takes a lost key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

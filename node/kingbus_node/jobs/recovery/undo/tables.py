@@ -1,7 +1,5 @@
 """The facts about a table that decide which of its columns an undo compares and writes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -4,15 +4,13 @@ Row events in BINLOG statements are exact, and run no triggers. The server does 
 An account that may not run them, as on a provider's server, uses SQL instead, in tables without triggers.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, Final
 
 from kingbus_node.binlog.invert import RowChange, RowRun
 from kingbus_node.binlog.table_names import TableName
@@ -34,7 +32,7 @@ from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION, check_spelling, inv
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.suggestions import shell_words
 
-_Write: TypeAlias = RowRun | RowChange | str
+type _Write = RowRun | RowChange | str
 """Changes to invert with row events, or an SQL statement that undoes one."""
 
 _RESET_TIME: Final = "SET SESSION timestamp = DEFAULT"

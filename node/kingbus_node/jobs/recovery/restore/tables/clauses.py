@@ -1,7 +1,5 @@
 """Finds how a statement's text links tables to one another. Functions raise `NotUnderstoodError`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property

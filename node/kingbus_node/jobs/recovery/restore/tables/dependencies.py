@@ -4,8 +4,6 @@ One table needs another if a filter that hides the other would stop the replay, 
 than the source had. The answer errs towards too many tables, which only take time to restore.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -94,7 +92,7 @@ class Dependencies:
         try:
             for text in statement.readings if rows else ():
                 reach.add(rows, SqlText(text, statement))
-        except (NotUnderstoodError, RecursionError):
+        except NotUnderstoodError, RecursionError:
             # The text cannot be parsed, or its views, triggers and routines are nested too deeply to follow.
             found.add(ANY_TABLE)
         found.update(*(self.affected_by_rows(table, kind) for table, kinds in reach.written.items() for kind in kinds))
@@ -136,7 +134,7 @@ class Dependencies:
                     if rows:
                         self._take_change(rows, SqlText(text, statement), parser.verb, gtid)
                 earlier = changes
-        except (NotUnderstoodError, RecursionError):
+        except NotUnderstoodError, RecursionError:
             # The text cannot be parsed, or its views, triggers and routines are nested too deeply to follow.
             self.obstacles.setdefault(ANY_TABLE, f"{_describe(gtid)} does not show which tables it changes")
 

@@ -1,7 +1,5 @@
 """Chooses the tables that a restore loads for the user's patterns, and the filter that it replays them with."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

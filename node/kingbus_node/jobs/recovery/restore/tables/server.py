@@ -3,8 +3,6 @@
 The record is in the database of the server's mark, and so goes when that does. Functions raise ServerError.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,10 +1,8 @@
 """Reads a backup's definitions, and the log from there to the target, for the dependencies between tables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
 from kingbus_node.binlog.constants import EventType
@@ -22,9 +20,9 @@ from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.selection import WHOLE_SERVER, TableSelection, select_tables
 from kingbus_node.store.source_variables import compresses_transactions, ignores_case
 
-Change: TypeAlias = Statement | tuple[TableName, ChangeKind]
+type Change = Statement | tuple[TableName, ChangeKind]
 """A statement, or the table of updated or deleted rows."""
-_Watch: TypeAlias = Callable[[Transaction, Change], None]
+type _Watch = Callable[[Transaction, Change], None]
 
 _MAY_CASCADE: Final = {code: kind for code, kind in ROW_EVENTS.items() if kind is not ChangeKind.INSERT}
 _EVENTS: Final = frozenset((*STATEMENT_EVENTS, EventType.TABLE_MAP, *_MAY_CASCADE))

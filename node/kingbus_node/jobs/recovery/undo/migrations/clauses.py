@@ -1,12 +1,10 @@
 """Read what an ALTER TABLE does to the columns of a table whose rows it keeps. No I/O."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from enum import Enum, auto
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.collations import BINARY, codec_of
@@ -39,7 +37,7 @@ class NoLiteral(Enum):
     COMPUTED = auto()  # an expression, or a constant that cannot be read with certainty
 
 
-Default: TypeAlias = Decimal | str | bytes | NoLiteral | None
+type Default = Decimal | str | bytes | NoLiteral | None
 
 
 @dataclass(slots=True)

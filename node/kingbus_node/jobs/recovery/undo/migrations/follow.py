@@ -1,7 +1,5 @@
 """Convert the rows of a mistake that migrations have followed, or refuse it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

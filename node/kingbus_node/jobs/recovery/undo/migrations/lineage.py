@@ -1,7 +1,5 @@
 """Follow a table's present columns back through its migrations, and find them among the old ones. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

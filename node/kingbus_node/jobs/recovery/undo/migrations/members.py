@@ -1,10 +1,7 @@
 """Follow the members of ENUM and SET columns through DDL. A statement that is not understood erases them. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias
 
 from kingbus_node.binlog.changed_tables import ChangeParser, Statement
 from kingbus_node.binlog.table_names import TableName
@@ -13,7 +10,7 @@ from kingbus_node.jobs.recovery.undo.migrations.clauses import AlterParser
 from kingbus_node.jobs.recovery.undo.migrations.types import read_type
 from kingbus_node.util.sql_syntax import NO_BACKSLASH_ESCAPES
 
-Members: TypeAlias = tuple[str, ...]
+type Members = tuple[str, ...]
 
 
 class MemberHistory:
@@ -39,7 +36,7 @@ class MemberHistory:
         try:
             parser = ChangeParser(statement.text, statement)
             self._take(parser, [self._folded(change.table) for change in parser.changes()], statement)
-        except (NotUnderstoodError, RecursionError):
+        except NotUnderstoodError, RecursionError:
             # The parser does not know the syntax, or the statement is nested too deeply for it. If it may be DDL, it
             # may have changed any table whose name is in its text, or have created one anywhere.
             if parser is None or parser.verb in ("CREATE", "ALTER", "RENAME", "DROP"):

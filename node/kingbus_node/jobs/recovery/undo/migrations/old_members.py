@@ -1,7 +1,5 @@
 """Find the members that an ENUM or a SET had at the time of a mistake, in earlier DDL or in a backup."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress

@@ -4,13 +4,10 @@ A migration is an ALTER TABLE that has kept the rows. A column's lineage has a s
 redefined it. A step has the column's new declaration, or none for CONVERT TO CHARACTER SET.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache
-from typing import TypeAlias
 
 import numpy as np
 
@@ -39,7 +36,7 @@ from kingbus_node.jobs.recovery.undo.migrations.types import (
 )
 from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError, converted, default_value
 
-_Values: TypeAlias = list[bytes | None]
+type _Values = list[bytes | None]
 
 
 class PresentTable:

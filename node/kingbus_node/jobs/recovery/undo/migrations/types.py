@@ -4,8 +4,6 @@ Changed columns are always refused in a table with a VECTOR or COMPRESSED column
 members the server cannot show, such as emoji, and on MySQL 5.7 a binary member that is not text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ A conversion may only change how a value is stored. Where the server would round
 functions raise UncertainError. In an old type, None stands for a fact that the binlog does not give.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from decimal import Decimal

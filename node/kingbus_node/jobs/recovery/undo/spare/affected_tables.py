@@ -4,8 +4,6 @@ Such a transaction is called incomplete. A series is many of them whose tables a
 and after the last. That needs row events for every change to those tables in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 

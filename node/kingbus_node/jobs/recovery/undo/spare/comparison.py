@@ -4,8 +4,6 @@ The rows are compared on the server, and only those that differ leave it. They l
 because only the server can encode every value exactly as the source would have logged it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import Final

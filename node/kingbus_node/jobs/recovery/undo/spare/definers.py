@@ -1,7 +1,5 @@
 """Stand in for the accounts under which triggers run. A restore of some tables brings no accounts."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress

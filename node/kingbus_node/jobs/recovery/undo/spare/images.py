@@ -1,7 +1,5 @@
 """Read the rows of the differences from the spare server's binlog."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 
 import numpy as np

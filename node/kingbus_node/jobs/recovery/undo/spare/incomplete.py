@@ -3,11 +3,8 @@
 A spare server, on which a backup is restored, has to give the rest of their changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, partial
-from typing import TypeAlias
 
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_names import TableName
@@ -18,7 +15,7 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.cascades import Cascade
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, OriginalTransaction
 
-_Columns: TypeAlias = Callable[[TableName], Sequence[TableColumn]]
+type _Columns = Callable[[TableName], Sequence[TableColumn]]
 """Returns the columns that a table has on the source; none if it does not exist."""
 
 

@@ -8,21 +8,18 @@
 The rows are in a temporary SQLite database. There is no other I/O.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from hashlib import sha256
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus_node.binlog.columns import ImageColumns
 from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.table_map import INTEGERS
 from kingbus_node.jobs.recovery.undo.spare.record import Difference
 
-_T = TypeVar("_T")
 _RUN_BYTES: Final = 256 << 10
 # The side of an image. As bits, they say which images a change has: a delete is 1, an insert 2, and an update 3.
 _OLD: Final = 1
@@ -216,9 +213,9 @@ def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
         tick()
 
 
-def _gathered(items: Iterable[_T], size_of: Callable[[_T], int]) -> Iterator[list[_T]]:
+def _gathered[T](items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Yield the items in order, in lists that end as soon as they have `_RUN_BYTES`."""
-    gathered = list[_T]()
+    gathered = list[T]()
     size = 0
     for item in items:
         gathered.append(item)

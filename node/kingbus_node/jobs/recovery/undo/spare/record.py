@@ -3,8 +3,6 @@
 It is written last, so it exists only after a complete comparison. It is dropped before the server is loaded again.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

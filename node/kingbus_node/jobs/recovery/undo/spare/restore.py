@@ -4,8 +4,6 @@ A transaction is incomplete if the binlog lacks some of its row changes. The bac
 can be loaded, or a clone, which is a copy of a whole server's data files.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing, nullcontext

@@ -5,8 +5,6 @@ The spare compares the tables once for the whole series, and `tracing` divides t
 The spare is the server on which a backup is restored, to get the rows that the binlog lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The sessions that run a comparison's long statements on the spare server."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import wait

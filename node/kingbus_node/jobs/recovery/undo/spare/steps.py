@@ -7,15 +7,13 @@ The spare server is the empty server of --spare, on which a backup is restored. 
 tables are compared only once. That is possible if the binlog lacks only their cascades.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.table_names import TableName
@@ -63,7 +61,7 @@ MIN_SERIES: Final = 5
 
 _PING_INTERVAL: Final = 10.0  # seconds
 
-_Incomplete: TypeAlias = Mapping[OriginalTransaction, Collection[TableName]]
+type _Incomplete = Mapping[OriginalTransaction, Collection[TableName]]
 """The transactions that need a spare server, each with the tables whose rows its events do not have whole."""
 
 

@@ -12,20 +12,18 @@ A series is many transactions whose binlog lacks only the changes of cascades. T
 backup. Its difference is the rows of each compared table that differ before the first and after the last.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
-from typing import Final, TypeAlias
+from typing import Final
 
 from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.jobs.recovery.undo.spare.record import Difference
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, Reference
 
-_Row: TypeAlias = Mapping[int, bytes | None]
+type _Row = Mapping[int, bytes | None]
 
 _BEFORE: Final = ""  # the writer of the rows that precede the series
 _SCHEMA: Final = """
