@@ -202,7 +202,8 @@ def _uuid_indexes(uuids: npt.NDArray[np.void], known: dict[Source, int]) -> Ints
         return np.full(len(uuids), known.setdefault((uuids[0].tobytes(), ""), len(known)), dtype=np.int64)
     distinct, inverse = np.unique(halves, axis=0, return_inverse=True)
     codes = [known.setdefault((row.tobytes(), ""), len(known)) for row in distinct]
-    return np.array(codes, dtype=np.int64).take(inverse.reshape(-1))
+    row_codes: Ints = np.array(codes, dtype=np.int64)[inverse.reshape(-1)]
+    return row_codes
 
 
 def _check_size(events: Events, checksummed: Bools, rows: Ints, body: int, what: str) -> None:

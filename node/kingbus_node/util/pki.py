@@ -81,7 +81,8 @@ def issue_self_signed(ca_key: _Key, key: _Key) -> tuple[bytes, bytes]:
     """Return a CA certificate and the server certificate that replicas see if none is configured, both in PEM."""
     issuer = "Kingbus_Auto_Generated_CA_Certificate"
     subject = "Kingbus_Auto_Generated_Server_Certificate"
-    ca = _sign(issuer, ca_key, _common_name(issuer), ca_key, [x509.BasicConstraints(ca=True, path_length=None)])
+    extensions = [x509.BasicConstraints(ca=True, path_length=None), _key_usage(sign_certificates=True)]
+    ca = _sign(issuer, ca_key, _common_name(issuer), ca_key, extensions)
     loopback = [x509.IPAddress(ipaddress.ip_address(address)) for address in ("127.0.0.1", "::1")]
     names = x509.SubjectAlternativeName([x509.DNSName(socket.gethostname()), x509.DNSName("localhost"), *loopback])
     return to_pem(ca), to_pem(_sign(subject, key, ca.subject, ca_key, [_NOT_A_CA, names]))

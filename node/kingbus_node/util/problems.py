@@ -68,7 +68,7 @@ class Message(_String):
         return bool(self.parts)
 
 
-type Text = str | Message
+Text = str | Message  # not a `type` statement, which would give it a name in the OpenAPI schema
 """Text for users. A plain string will do where there is no command."""
 
 

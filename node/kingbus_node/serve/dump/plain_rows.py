@@ -104,4 +104,5 @@ def _allowed(view: BlockView, rows: Ints, starts: Ints, is_map: Bools, rewriter:
     if (differs & (np.arange(width) < lengths[table[is_map], None])).any():
         return None
     verdicts = [rewriter.allows_map(view.event(row)) for row in rows[firsts].tolist()]
-    return np.array(verdicts, np.bool_).take(table)
+    is_allowed: Bools = np.array(verdicts, np.bool_)[table]
+    return is_allowed

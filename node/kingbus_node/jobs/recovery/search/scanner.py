@@ -220,7 +220,8 @@ class Scanner:
             data[start + 4] != _TABLE_MAP or self._table(data[start + DEFINITION_AT : end]) is not None
             for start, end in zip(starts[firsts].tolist(), ends[firsts].tolist(), strict=True)
         ]
-        return np.array(wanted, np.bool_).take(inverse)
+        is_wanted: Bools = np.array(wanted, np.bool_)[inverse]
+        return is_wanted
 
     def _wanted_table(self, definition: bytes) -> _Table | None:
         """Return the table of a table map, or None if it does not meet the criteria."""
