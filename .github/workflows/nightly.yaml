@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: debian:bookworm # servers and tools come from its apt mirror
+      image: python:3.15-slim-bookworm # servers and tools come from its apt mirror
       # Namespaces and mounts need the privileges, and an overlay cannot write to the container's own file system.
       options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
@@ -25,7 +25,7 @@ jobs:
         run: |
           apt-get update
           apt-get install -y --no-install-recommends ca-certificates curl gcc git iproute2 libc6-dev make openssl \
-            procps python3-venv strace systemd tzdata xz-utils
+            procps strace systemd tzdata xz-utils
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
@@ -41,6 +41,7 @@ jobs:
         with:
           fetch-depth: 0 # tests run earlier releases from the history
           persist-credentials: false
+      - uses: actions/setup-python@v6 # the version in .python-version
       - name: Take Debian's mirror and keys from its image
         shell: bash
         run: |
@@ -50,4 +51,4 @@ jobs:
           echo "KINGBUS_DEBIAN_MIRROR=$mirror" >>"$GITHUB_ENV"
       - run: kind version # without kind, `make e2e` would build a local cluster instead
       # The tests enter the network namespace of a kind node, which needs root.
-      - run: sudo --preserve-env=KINGBUS_DEBIAN_MIRROR make e2e
+      - run: sudo --preserve-env=KINGBUS_DEBIAN_MIRROR make e2e PYTHON="$(command -v python)"

@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: debian:bookworm # servers and tools come from its apt mirror
+      image: python:3.15-slim-bookworm # servers and tools come from its apt mirror
       # Namespaces and mounts need the privileges, and an overlay cannot write to the container's own file system.
       options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
@@ -26,7 +26,7 @@ jobs:
         run: |
           apt-get update
           apt-get install -y --no-install-recommends ca-certificates curl gcc git iproute2 libc6-dev make openssl \
-            procps python3-venv strace systemd tzdata xz-utils
+            procps strace systemd tzdata xz-utils
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:

@@ -13,14 +13,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: debian:bookworm # servers and tools come from its apt mirror
+      image: python:3.15-slim-bookworm # servers and tools come from its apt mirror
       # Namespaces and mounts need the privileges, and an overlay cannot write to the container's own file system.
       options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
       - name: Install Debian packages
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends ca-certificates git gpgv make python3-venv wget xz-utils
+          apt-get install -y --no-install-recommends ca-certificates git gpgv make wget xz-utils
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:

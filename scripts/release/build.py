@@ -132,7 +132,9 @@ def _replaced(text: str, old: str, temporary: str, times: int) -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make release", description="build the files of a release")
     parser.add_argument("folder", type=Path, help="output directory; files of an earlier release in it are deleted")
-    parser.add_argument("--base", help="base image (BASE_IMAGE); the default is built once from Debian packages")
+    parser.add_argument(
+        "--base", help="base image (BASE_IMAGE); the default is built once, from Debian and conda-forge"
+    )
     parser.add_argument("--only-python", action="store_true", help="build only the wheel and the source distribution")
     options = parser.parse_args()
     repository = f"{os.environ.get('REGISTRY', '').rstrip('/')}/kingbus".lstrip("/")

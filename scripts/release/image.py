@@ -32,7 +32,6 @@ USER = 10001
 EPOCH = 315532800
 """The timestamp of every file, as in the Dockerfile, which makes builds reproducible."""
 
-_BASE = f"localhost/kingbus-base:trixie-python-{conda_python.VERSION}"
 _TOOLS_SUITE, _BASE_SUITE = "bookworm", "trixie"
 _PACKAGES = (
     "debootstrap", "buildah", "golang-github-containers-common", "golang-github-containers-image",
@@ -95,14 +94,15 @@ class Buildah:
         """Return whether an image is in the storage."""
         return any(name in (image.get("names") or []) for image in json.loads(self.run("images", "--json") or "[]"))
 
-    def base(self) -> str:
-        """Return the name of the base image, a minimal Debian with Python. Build it if it is missing."""
+    def base(self, python: str = conda_python.VERSION) -> str:
+        """Return the name of the base image, a minimal Debian with that Python. Build it if it is missing."""
+        name = f"localhost/kingbus-base:{_BASE_SUITE}-python-{python}"
         with locked(self._storage.with_suffix(".lock")):  # two builds would share a directory
-            if not self.has(_BASE):
-                self._build_base()
-        return _BASE
+            if not self.has(name):
+                self._build_base(name, python)
+        return name
 
-    def _build_base(self) -> None:
+    def _build_base(self, name: str, python: str) -> None:
         directory = self._storage / "base"
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
@@ -115,7 +115,7 @@ class Buildah:
         environment = {**os.environ, "DEBOOTSTRAP_DIR": str(self._tools / "usr/share/debootstrap")}
         _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
-        conda_python.add_to_image(directory)
+        conda_python.add_to_image(directory, python)
         leftovers = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
         leftovers += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
         for leftover in (file for pattern in leftovers for file in directory.glob(pattern)):
@@ -125,7 +125,7 @@ class Buildah:
             self.run("add", "--quiet", container, str(directory), "/")
             path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
             self.run("config", "--env", f"PATH={path}", "--cmd", "python3", container)
-            self.run("commit", "--quiet", *self.policy(), container, _BASE)
+            self.run("commit", "--quiet", *self.policy(), container, name)
         finally:
             self.run("rm", container)
             shutil.rmtree(directory)

@@ -1,7 +1,7 @@
 """The image's software bill of materials (SBOM) in CycloneDX 1.6 (cyclonedx.org), read from its layers.
 
-Debian packages come from dpkg's status file, and Python packages from their metadata. The usual tools read the same
-files, and are ten times the size of the product.
+Debian packages come from dpkg's status file, and Python and conda packages from their metadata. The usual tools read
+the same files, and are ten times the size of the product.
 """
 
 import json
@@ -16,6 +16,7 @@ from urllib.parse import quote
 _STATUS = "var/lib/dpkg/status"
 _SYSTEM = "usr/lib/os-release"
 _METADATA = re.compile(r"\.dist-info/METADATA$")
+_CONDA_RECORD = re.compile(r"/conda-meta/[^/]+\.json$")
 
 Component = dict[str, object]
 
@@ -25,6 +26,7 @@ def build_sbom(layout: Path, name: str, version: str, locks: str) -> str:
     configuration, files = _read(layout)
     system = dict(re.findall(r'^(\w+)="?([^"\n]*)', files.get(_SYSTEM, ""), re.MULTILINE))
     found = [*_debian(files.get(_STATUS, ""), system), *_python(files, _hashes(locks)), *_interpreter(configuration)]
+    found += _conda(files)
     if system:
         found.append({"type": "operating-system", "name": system["ID"], "version": system.get("VERSION_ID", "")})
     document = {
@@ -54,7 +56,9 @@ def _read(layout: Path) -> tuple[Mapping[str, object], dict[str, str]]:
                 if file.startswith(".wh."):  # deleted in this layer
                     gone = f"{directory}/{file.removeprefix('.wh.')}"
                     files = {name: text for name, text in files.items() if not f"{name}/".startswith(f"{gone}/")}
-                elif member.isfile() and (path in (_STATUS, _SYSTEM) or _METADATA.search(path)):
+                elif member.isfile() and (
+                    path in (_STATUS, _SYSTEM) or _METADATA.search(path) or _CONDA_RECORD.search(path)
+                ):
                     content = archive.extractfile(member)
                     assert content is not None
                     files[path] = content.read().decode()
@@ -87,6 +91,14 @@ def _python(files: Mapping[str, str], hashes: Mapping[str, list[str]]) -> Iterat
                     }
                 ]
             yield component
+
+
+def _conda(files: Mapping[str, str]) -> Iterator[Component]:
+    """Yield Python and its libraries, if the base image took them from conda-forge."""
+    for path, text in files.items():
+        if _CONDA_RECORD.search(path):
+            package = json.loads(text)
+            yield _component("conda", package["name"], package["version"], f"build={quote(package['build'])}")
 
 
 def _licence(package: Message) -> Component | None:

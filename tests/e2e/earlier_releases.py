@@ -14,6 +14,8 @@ from support.tools import cache_directory
 class EarlierRelease:
     commit: str
     version: str
+    python: str = "3.13.13"
+    """The Python of its image, for which its lock files have wheels."""
 
     @property
     def image(self) -> str:

@@ -79,7 +79,7 @@ def up() -> None:
         builder.archive(archives[2], exporter_image.build(builder))
         for release, sources in earlier_releases.available().items():
             if not builder.has(release.image):
-                builder.build(sources=sources, name=release.image)
+                builder.build(builder.base(release.python), sources=sources, name=release.image)
             archives.append(Path(scratch) / f"{release.version}.tar")
             builder.archive(archives[-1], release.image)
         cluster.up(archives, (NAME, NEXT, MIRROR))

@@ -126,7 +126,7 @@ def test_image_is_reproducible_and_sbom_lists_its_packages(buildah: Buildah, tmp
     assert {"kingbus", "aiohttp", "kopf"} <= set(python)
     assert [name for name, one in python.items() if not one.get("licenses")] == []
     assert [name for name, one in python.items() if not one.get("externalReferences")] == ["kingbus"]
-    assert {"libc6", "libssl3t64"} <= {one["name"] for one in components}
+    assert {"libc6", "python", "openssl"} <= {one["name"] for one in components}
 
 
 def test_image_config_has_user_entrypoint_and_labels(buildah: Buildah) -> None:

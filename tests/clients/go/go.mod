@@ -1,6 +1,6 @@
 module kingbus.test/clients
 
-go 1.23.0
+go 1.27.0
 
 require github.com/go-mysql-org/go-mysql v1.13.0
 

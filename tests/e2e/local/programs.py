@@ -115,7 +115,7 @@ def _build_coredns(cache: Path, directory: Path) -> None:
     module = cache / f"coredns-{COREDNS}"
     module.mkdir(exist_ok=True)
     # Without a version of Go, it would fetch the go.mod of every release in the whole graph: many thousands.
-    (module / "go.mod").write_text(f"module dns\ngo 1.25.0\nrequire github.com/coredns/coredns v{COREDNS}\n")
+    (module / "go.mod").write_text(f"module dns\ngo 1.27.0\nrequire github.com/coredns/coredns v{COREDNS}\n")
     imports = "".join(f'\t_ "github.com/coredns/coredns/plugin/{name}"\n' for name in _COREDNS_PLUGINS)
     directives = "".join(f'"{name}", ' for name in _COREDNS_PLUGINS)
     (module / "main.go").write_text(

@@ -1,6 +1,6 @@
 module gitops
 
-go 1.24
+go 1.27.0
 
 require (
 	github.com/yuin/gopher-lua v1.1.1

@@ -119,6 +119,8 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> str | None:
     thread.start()
     try:
         with client.wrap_socket(ours, server_hostname="localhost") as wrapped:
+            wrapped.sendall(b"x")
+            thread.join(10)  # the server fails if we hang up while it sends its session tickets
             return wrapped.version()
     finally:
         thread.join(10)
