@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import tarfile
+import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
@@ -54,9 +55,19 @@ the chart kingbus-mysql.
 WITH_TUNING = tuple(release for release in RELEASES if release not in BEFORE_TUNING)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
-# A child process does not report its version number. This is the only change to the released code: a process that
-# imports it keeps one of its files open, which /proc shows.
-_MARKER_CODE = "\nimport os as _os\n\n_os.open(__file__, _os.O_RDONLY)\n"
+_ADDED_CODE = """
+import os as _os
+
+# A child process does not report its version number, but /proc shows the files that it has open.
+_os.open(__file__, _os.O_RDONLY)
+
+# aecb160 needs a function that some builds of Python lack, such as conda-forge's.
+if not hasattr(_os, "memfd_create"):
+    import ctypes as _ctypes
+
+    _os.memfd_create = lambda name: _ctypes.CDLL(None).memfd_create(name.encode(), 1)  # MFD_CLOEXEC
+"""
+"""The only change to the released code."""
 
 
 class Version(StrEnum):
@@ -98,7 +109,7 @@ def released_code(release: str) -> Path:
 
     Raises RuntimeError if the repository lacks the commit.
     """
-    target = cache_directory() / f"kingbus-node-{release}"
+    target = cache_directory() / f"kingbus-node-{release}-{zlib.crc32(_ADDED_CODE.encode()):08x}"
     with locked(target.with_suffix(".lock")):
         if target.is_dir():
             return target
@@ -114,7 +125,7 @@ def released_code(release: str) -> Path:
         with tarfile.open(fileobj=io.BytesIO(export.stdout)) as archive:
             archive.extractall(partial)
         with (partial / _MARKER_FILE).open("a") as file:
-            file.write(_MARKER_CODE)
+            file.write(_ADDED_CODE)
         return partial.rename(target)
 
 

@@ -174,9 +174,8 @@ class HttpNodes:
             if len(self._contexts) > 1000:
                 self._contexts.clear()  # drop the CAs of deleted clusters
             context = ssl.create_default_context(cadata=ca)
-            # Accept the same certificates as the nodes' `pem.client_context`, on every Python.
+            # Accept the same certificates as the nodes' `pem.client_context`.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             self._contexts[ca] = context
         return self._contexts[ca]
 

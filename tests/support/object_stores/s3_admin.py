@@ -3,13 +3,13 @@
 import base64
 import hashlib
 import hmac
-import ssl
 import time
 import urllib.request
 from urllib.parse import urlsplit
 
 from kingbus_node.archive.stores import read_aws_credentials
 from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.util.pem import client_context
 
 _VERSIONING = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 _RETENTION = (
@@ -46,6 +46,6 @@ def signed_request(
         f"AWS4-HMAC-SHA256 Credential={account['access_key_id']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
     )
     request = urllib.request.Request(url.geturl(), data, signed, method=method)
-    context = ssl.create_default_context(cafile=settings.tls.ca)
+    context = client_context(settings.tls.ca)
     with urllib.request.urlopen(request, timeout=60, context=context) as response:
         return response.read().decode()
