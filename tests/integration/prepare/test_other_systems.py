@@ -1,5 +1,6 @@
 """``kingbus source prepare`` leaves alone what is not the cluster's, and prints all that a restart needs."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from kingbus_node.config.loader import load
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -92,6 +93,13 @@ def test_mariadb_lines_include_what_only_set_global_has_set(pool):
     candidate.restart_with(option_lines(output, candidate))
     assert {name: candidate.value(f"SELECT @@{name}") for name in values} == values
     assert option_lines(prepare(source, candidate), candidate) == ""
+
+    # A leader sets read_only before it unfences a replica. Only while one polls the server does that need no line.
+    candidate.sql("SET GLOBAL read_only = ON")
+    assert "read_only = ON" in option_lines(prepare(source, candidate), candidate)
+    password = Path("cluster/admin.password").read_text()
+    with closing(connect(candidate.port, user="kingbus_admin", password=password)):
+        assert option_lines(prepare(source, candidate), candidate) == ""
 
 
 def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatch):

@@ -160,7 +160,9 @@ class ServerPlan:
         }
         # Any existing fence will do, even if its text is not exactly the wanted one.
         actual = {**variables, "init_connect": wanted["init_connect"] if self.access.is_fenced else current}
-        if "init_connect" in changed and self.is_polled(admin):
+        # The leader opens a replica with two statements, and may be between them: read_only comes first.
+        is_opened = "init_connect" in changed or ("read_only" in changed and self.access.is_fenced)
+        if is_opened and self.is_polled(admin):
             # A running cluster has unfenced it with SET GLOBAL, which hides how it started. Assume that my.cnf has
             # these lines, and leave it to the cluster's status to report if it does not.
             actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
