@@ -363,8 +363,7 @@ def _delegate(cgroup: Path) -> None:
 
 def _spawn(command: list[str], log: Path, environment: Mapping[str, str]) -> int:
     """Start a program that outlives this process, and return its PID."""
-    program = shutil.which(command[0])
-    if program is None:
+    if shutil.which(command[0]) is None:
         raise NodeFailed(f"expected {command[0]} on PATH (Debian: util-linux)")
     with log.open("ab") as output:
         actions = [
@@ -372,7 +371,8 @@ def _spawn(command: list[str], log: Path, environment: Mapping[str, str]) -> int
             (os.POSIX_SPAWN_DUP2, output.fileno(), 1),
             (os.POSIX_SPAWN_DUP2, output.fileno(), 2),
         ]
-        return os.posix_spawn(program, command, environment, file_actions=actions, setsid=True)
+        # Some builds of Python, such as conda-forge's, refuse `setsid=True`. The program keeps the PID.
+        return os.posix_spawnp("setsid", ["setsid", *command], environment, file_actions=actions)
 
 
 def _has_exited(child: int) -> bool:
