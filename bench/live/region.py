@@ -117,6 +117,6 @@ def _delay_packets(directory: Path, stack: ExitStack) -> Network:
 
 def _compile(name: str, directory: Path, *options: str) -> Path:
     subprocess.run(
-        ["cc", "-std=gnu23", "-O2", *options, "-o", directory / name, Path(__file__).with_name(f"{name}.c")], check=True
+        ["cc", "-std=gnu2x", "-O2", *options, "-o", directory / name, Path(__file__).with_name(f"{name}.c")], check=True
     )
     return directory / name

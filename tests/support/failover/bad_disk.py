@@ -10,7 +10,7 @@ def with_breakable_disk(server):
     library = server.directory / "bad_disk.so"
     server.directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(
-        ["cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
+        ["cc", "-std=gnu2x", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
     )
     server.environment = {**server.environment, "LD_PRELOAD": str(library)}
     return server.start()

@@ -9,7 +9,7 @@ def with_settable_clock(server):
     library = server.directory / "slow_clock.so"
     server.directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(
-        ["cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
+        ["cc", "-std=gnu2x", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
     )
     server.environment = {**server.environment, "LD_PRELOAD": str(library), "SLOW_CLOCK": f"{server.directory}/clock"}
     return server.start()
