@@ -33,7 +33,7 @@ RUN chmod -R u=rwX,go=rX . \
 
 FROM ${BASE_IMAGE}
 ARG SOURCE_DATE_EPOCH=315532800
-ARG VERSION=0.6.0
+ARG VERSION=0.7.0
 LABEL org.opencontainers.image.title="Kingbus" \
       org.opencontainers.image.description="A distributed MySQL and MariaDB binlog server" \
       org.opencontainers.image.licenses="Apache-2.0" \

@@ -2,7 +2,7 @@
 name: kingbus
 
 x-node: &node
-  image: kingbus:0.6.0
+  image: kingbus:0.7.0
   # Only node-1 builds the image, because Docker can fail when several services export one tag at the same time.
   pull_policy: never
   restart: unless-stopped

@@ -10,7 +10,7 @@ resources:
 images:
   - name: kingbus
     # newName: registry.example.com/kingbus
-    newTag: 0.6.0
+    newTag: 0.7.0
 # Clusters without spec.image run the operator's image.
 replacements:
   - source:

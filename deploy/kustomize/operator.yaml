@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   minAvailable: 1
@@ -30,7 +30,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -42,7 +42,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [kingbus.io]
@@ -131,7 +131,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [storage.k8s.io]
@@ -148,7 +148,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -166,7 +166,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -183,7 +183,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator}
 subjects:
@@ -198,7 +198,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator-storage}
 subjects:
@@ -215,7 +215,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [coordination.k8s.io]
@@ -236,7 +236,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: kingbus-operator-lease}
 subjects:
@@ -252,7 +252,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   selector:
@@ -272,7 +272,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   replicas: 2
@@ -288,7 +288,7 @@ spec:
         app.kubernetes.io/instance: kingbus
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: kingbus
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: kustomize
     spec:
       serviceAccountName: kingbus-operator
@@ -301,7 +301,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: kingbus:0.6.0
+          image: kingbus:0.7.0
           imagePullPolicy: IfNotPresent
           command: [kingbus-operator]
           args:
@@ -313,7 +313,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # The default for spec.image.
             - name: KINGBUS_OPERATOR_IMAGE
-              value: kingbus:0.6.0
+              value: kingbus:0.7.0
             - name: KINGBUS_OPERATOR_PORT
               value: "8081"
             - name: KINGBUS_OPERATOR_CLUSTER_DOMAIN
@@ -383,7 +383,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -427,7 +427,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -663,7 +663,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -689,7 +689,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -723,7 +723,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -754,7 +754,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-leader-services
@@ -769,7 +769,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-secrets
@@ -784,7 +784,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-sizes
@@ -799,7 +799,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-filters
@@ -814,7 +814,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-passwords

@@ -62,7 +62,7 @@ spec:
                 - {name: data, mountPath: /var/lib/mysql}
           containers:
             - name: drill
-              image: kingbus:0.6.0
+              image: kingbus:0.7.0
               env:
                 - {name: QUERY, value: "SELECT COUNT(*) FROM shop.orders"}
               command:

@@ -38,7 +38,7 @@ spec:
         - {name: tools, mountPath: /tools}
   containers:
     - name: restore
-      image: kingbus:0.6.0
+      image: kingbus:0.7.0
       args:
         - restore
         - --into=restored:3306  # this server must be able to connect to the pod

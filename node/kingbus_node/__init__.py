@@ -1,3 +1,3 @@
 """Kingbus: a replica to one MySQL or MariaDB source, a source to many replicas."""
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"

@@ -71,7 +71,7 @@ def test_disabled_rbac_renders_no_roles_or_bindings() -> None:
 def test_clusters_use_the_operator_image() -> None:
     digest = "sha256:" + "0" * 64
     for values, wanted in (
-        (("image.repository=r.example/k",), "r.example/k:0.6.0"),
+        (("image.repository=r.example/k",), "r.example/k:0.7.0"),
         (("image.tag=v7",), "kingbus:v7"),
         ((f"image.digest={digest}",), f"kingbus@{digest}"),
     ):

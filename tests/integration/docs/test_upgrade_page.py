@@ -14,7 +14,7 @@ PAGE = "docs/tasks/upgrade.md"
 def test_rolling_upgrade(shell: Shell) -> None:
     reader = Reader(shell, db1=shell.source)
     reader.type("kingbus source prepare db1:3306\nkingbus setup node-1.example node-2.example node-3.example")
-    reader.type("cluster/install.sh\n. cluster/env\ntouch kingbus-0.6.0-py3-none-any.whl")
+    reader.type("cluster/install.sh\n. cluster/env\ntouch kingbus-0.7.0-py3-none-any.whl")
     before = set(reader.type("cat machines/*/pid").split())
 
     reader.follow(PAGE, "## Run it")

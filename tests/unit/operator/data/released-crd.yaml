@@ -162,6 +162,16 @@ spec:
                           maximum: 65535
                           format: int64
                           default: 3306
+                        priority:
+                          description: 'With failover: of the servers that are equally up to date, the one with the highest
+                            priority is promoted. Default: 0.'
+                          type: integer
+                          minimum: -1000
+                          maximum: 1000
+                          format: int64
+                        manualOnly:
+                          description: 'With failover: promote this server only if `kingbus source promote` names it.'
+                          type: boolean
                       required:
                       - host
                       x-kubernetes-validations:
@@ -210,8 +220,7 @@ spec:
                       fieldPath: .usernameKey
                   publicKeys:
                     description: The RSA public keys (MySQL's public_key.pem) of all servers that the endpoints can lead to.
-                      They replace the Secret's publicKey. Adding the first or removing the last restarts pods of an earlier
-                      release.
+                      They replace the Secret's publicKey.
                     type: array
                     maxItems: 32
                     items:
@@ -361,7 +370,8 @@ spec:
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable or its commits stand still.'
+                          over when the source is unreachable or its commits stand still. Write "Off" in quotes, or YAML reads
+                          it as a boolean.'
                         type: string
                         enum:
                         - 'Off'
@@ -370,7 +380,7 @@ spec:
                         default: 'Off'
                       candidates:
                         description: Servers that can be promoted to source. They replicate from this cluster. Changes restart
-                          only pods of an earlier release.
+                          no pod.
                         type: array
                         maxItems: 15
                         items:
@@ -389,6 +399,16 @@ spec:
                               maximum: 65535
                               format: int64
                               default: 3306
+                            priority:
+                              description: 'With failover: of the servers that are equally up to date, the one with the highest
+                                priority is promoted. Default: 0.'
+                              type: integer
+                              minimum: -1000
+                              maximum: 1000
+                              format: int64
+                            manualOnly:
+                              description: 'With failover: promote this server only if `kingbus source promote` names it.'
+                              type: boolean
                           required:
                           - host
                           x-kubernetes-validations:
@@ -399,8 +419,7 @@ spec:
                             message: 'host must not include a port: set the field port instead'
                             fieldPath: .host
                       readReplicas:
-                        description: Servers that are managed like candidates and take reads, but are never promoted. Images
-                          of earlier releases do not accept it.
+                        description: Servers that are managed like candidates and take reads, but are never promoted.
                         type: array
                         maxItems: 15
                         items:
@@ -430,13 +449,13 @@ spec:
                             fieldPath: .host
                       maxReadLag:
                         description: 'How far a replica may be behind the log before it leaves the Service <name>-read. Default:
-                          10s. Images of earlier releases do not accept it.'
+                          10s.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                       readFromSource:
                         description: 'Whether the Service <name>-read leads to the source while no replica takes reads. Default:
-                          true. Images of earlier releases do not accept it.'
+                          true.'
                         type: boolean
                       revision:
                         description: Raised by `kubectl kingbus candidates`. While it is set, the lists of servers can change
@@ -452,26 +471,38 @@ spec:
                         default: 10s
                       crashedAfter:
                         description: 'How long to wait instead if the source''s process has crashed, such as 1s or 500ms.
-                          Default: the value of after. Images of earlier releases do not accept it.'
+                          Default: the value of after.'
                         type: string
                         pattern: ^([0-9]+(ms|s|m|h|d|w))+$
                         maxLength: 24
+                      hostDownAfter:
+                        description: 'How long to wait instead if the source''s host sends no packet at all, such as 2.5s:
+                          at least 2s. Default: only after and stalledAfter apply.'
+                        type: string
+                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                        maxLength: 24
                       stalledAfter:
                         description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
-                          failover starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.'
+                          failover starts: at least 5s. Default: 30s.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                       rejoin:
                         description: 'Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has
                           no errant transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin
-                          rewind`. Images of earlier releases accept only Manual.'
+                          rewind`.'
                         type: string
                         enum:
                         - Manual
                         - Clean
                         - Rewind
                         default: Manual
+                      purgeBinlogs:
+                        description: 'Purge the oldest binlogs of each listed server that has more than this size of them,
+                          such as 2Gi, once the cluster has their transactions. Default: no purge. Ignored with mode Off.'
+                        type: string
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        maxLength: 24
                       autoFill:
                         description: Fill each listed server that is empty, and make it a replica. A server that has data
                           is never changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.
@@ -539,6 +570,25 @@ spec:
                         - credentialsSecretRef
                         - toolImage
                         nullable: true
+                      rollingUpdate:
+                        description: 'Restart the servers'' pods when their StatefulSet changes: the replicas first and the
+                          source last, each only if writes can go on without it. Ignored with mode Off.'
+                        type: object
+                        properties:
+                          statefulSet:
+                            description: Its name, in the cluster's namespace. Its updateStrategy must be OnDelete.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            minLength: 1
+                            maxLength: 253
+                          templateDigest:
+                            description: The update waits until the StatefulSet's pod template has the label kingbus.io/template
+                              with this value. If you change both with the template, tools such as Helm wait for the update.
+                            type: string
+                            maxLength: 64
+                        required:
+                        - statefulSet
+                        nullable: true
                       keepKeys:
                         description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
                           then needs a higher revision too.
@@ -588,6 +638,9 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
+                    - rule: '!has(self.hostDownAfter) || duration(self.hostDownAfter) >= duration(''2s'')'
+                      message: source.failover.hostDownAfter must be at least 2s
+                      fieldPath: .hostDownAfter
                     - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
                       message: source.failover.maxReadLag must be at least 1s
                       fieldPath: .maxReadLag
@@ -601,6 +654,218 @@ spec:
                       candidates: []
                       after: 10s
                       rejoin: Manual
+                  standby:
+                    description: Makes a new cluster a standby of another source. The other fields then describe its own servers,
+                      which start empty. It can be removed after the takeover.
+                    type: object
+                    properties:
+                      endpoints:
+                        description: Addresses of that source, tried in order. A change restarts no pod.
+                        type: array
+                        maxItems: 8
+                        items:
+                          type: object
+                          properties:
+                            host:
+                              description: Host name or IP address, without a port.
+                              type: string
+                              pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: TCP port.
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                              format: int64
+                              default: 3306
+                          required:
+                          - host
+                          x-kubernetes-validations:
+                          - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                            message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                            fieldPath: .host
+                          - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                            message: 'host must not include a port: set the field port instead'
+                            fieldPath: .host
+                      credentialsSecretRef:
+                        description: Secret with the keys username and password of your account there, which has the privileges
+                          to replicate and to dump. Kingbus changes nothing on that server.
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                          username:
+                            description: The account's name, for a Secret that holds only its password.
+                            type: string
+                            pattern: ^\S([^\r\n]*\S)?$
+                            minLength: 1
+                            maxLength: 80
+                          usernameKey:
+                            description: 'The Secret''s key with the account''s name. Default: username.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                          passwordKey:
+                            description: 'The Secret''s key with the password. Default: password. With this field, username
+                              or usernameKey, pods get none of the Secret''s other passwords.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                        x-kubernetes-validations:
+                        - rule: '!has(self.username) || !has(self.usernameKey)'
+                          message: 'username and usernameKey exclude each other: remove one of them'
+                          fieldPath: .usernameKey
+                      tls:
+                        description: TLS settings for the connection to that source.
+                        type: object
+                        properties:
+                          mode:
+                            description: Disabled, Preferred, Required, VerifyCA or VerifyIdentity, with the meanings of MySQL's
+                              --ssl-mode.
+                            type: string
+                            enum:
+                            - Disabled
+                            - Preferred
+                            - Required
+                            - VerifyCA
+                            - VerifyIdentity
+                            default: Preferred
+                          secretRef:
+                            description: Secret with ca.crt to verify the source, and optionally a client certificate in tls.crt
+                              and tls.key. Only VerifyCA and VerifyIdentity require ca.crt.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              caKey:
+                                description: The Secret's key with the CA certificate. Pods then get no other key, and use
+                                  no client certificate. Set it, if only to ca.crt, for a Secret that holds a server's private
+                                  key.
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            nullable: true
+                        x-kubernetes-validations:
+                        - rule: '!(self.mode in [''VerifyCA'', ''VerifyIdentity'']) || has(self.secretRef)'
+                          message: 'modes VerifyCA and VerifyIdentity need a CA certificate: set secretRef to a Secret with
+                            the key ca.crt'
+                          fieldPath: .secretRef
+                        - rule: self.mode != 'Disabled' || !has(self.secretRef)
+                          message: 'secretRef is given but mode is Disabled: choose another mode, or remove secretRef'
+                          fieldPath: .mode
+                        - rule: '!has(self.secretRef) || !has(self.secretRef.caKey) || self.mode in [''VerifyCA'', ''VerifyIdentity'']'
+                          message: 'secretRef.caKey is given but this mode verifies no certificate: set mode to VerifyCA or
+                            VerifyIdentity'
+                          fieldPath: .mode
+                        default:
+                          mode: Preferred
+                      publicKeys:
+                        description: That source's RSA public keys (MySQL's public_key.pem), which authenticate it without
+                          a verified certificate.
+                        type: array
+                        maxItems: 8
+                        items:
+                          type: string
+                          pattern: ^\s*(-----BEGIN PUBLIC KEY-----[\sA-Za-z0-9+/=]+-----END PUBLIC KEY-----[\s\x00]*)+$
+                          maxLength: 4096
+                      getPublicKey:
+                        description: Send the password to any server behind these endpoints. Use it with tls.mode VerifyCA,
+                          or on a trusted network.
+                        type: boolean
+                        default: false
+                      takeOver:
+                        description: Take over as soon as that source is read-only. Setting it back undoes nothing.
+                        type: boolean
+                        default: false
+                      copyFrom:
+                        description: The server that failover.autoFill copies if the endpoints lead to another Kingbus cluster,
+                          which has no tables. The TLS settings of this section apply to it too.
+                        type: object
+                        properties:
+                          host:
+                            description: Host name or IP address, without a port.
+                            type: string
+                            pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                            minLength: 1
+                            maxLength: 253
+                          port:
+                            description: TCP port.
+                            type: integer
+                            minimum: 1
+                            maximum: 65535
+                            format: int64
+                            default: 3306
+                          credentialsSecretRef:
+                            description: Secret with the keys username and password of an account with the privileges for
+                              a dump.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              username:
+                                description: The account's name, for a Secret that holds only its password.
+                                type: string
+                                pattern: ^\S([^\r\n]*\S)?$
+                                minLength: 1
+                                maxLength: 80
+                              usernameKey:
+                                description: 'The Secret''s key with the account''s name. Default: username.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                              passwordKey:
+                                description: 'The Secret''s key with the password. Default: password. With this field, username
+                                  or usernameKey, pods get none of the Secret''s other passwords.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            x-kubernetes-validations:
+                            - rule: '!has(self.username) || !has(self.usernameKey)'
+                              message: 'username and usernameKey exclude each other: remove one of them'
+                              fieldPath: .usernameKey
+                        required:
+                        - host
+                        - credentialsSecretRef
+                        x-kubernetes-validations:
+                        - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                          message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                          fieldPath: .host
+                        - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                          message: 'host must not include a port: set the field port instead'
+                          fieldPath: .host
+                        nullable: true
+                    required:
+                    - endpoints
+                    - credentialsSecretRef
+                    x-kubernetes-validations:
+                    - rule: size(self.endpoints) > 0
+                      message: 'source.standby.endpoints is empty: name at least one host of that source'
+                      fieldPath: .endpoints
+                    nullable: true
                 required:
                 - endpoints
                 - credentialsSecretRef
@@ -629,6 +894,16 @@ spec:
                   message: 'source.failover.autoFill must verify a new server, whose public key is not known yet: give the
                     servers certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey'
                   fieldPath: .failover
+                - rule: '!has(self.standby) || self.failover.mode != ''Off'''
+                  message: source.standby needs source.failover.mode Manual or Automatic, which applies after the takeover
+                  fieldPath: .standby
+                - rule: '!has(self.standby) || self.standby.endpoints.all(e, !self.endpoints.exists(o, o.host == e.host &&
+                    o.port == e.port) && !(has(self.failover.candidates) && self.failover.candidates.exists(o, o.host == e.host
+                    && o.port == e.port)) && !(has(self.failover.readReplicas) && self.failover.readReplicas.exists(o, o.host
+                    == e.host && o.port == e.port)))'
+                  message: 'source.standby.endpoints names one of the cluster''s own servers: list only those in source.endpoints
+                    and source.failover, and the other source only in source.standby'
+                  fieldPath: .standby
                 - rule: self.failover.mode == 'Off' || self.semiSync
                   message: 'source.failover needs source.semiSync, without which a failover can lose commits: set it to true'
                   fieldPath: .semiSync
@@ -805,15 +1080,21 @@ spec:
                           description: Send this user compressed transactions and events as ordinary events.
                           type: boolean
                           default: false
+                        keepTableIds:
+                          description: 'Send the source''s own table ids, even after a change of source. Only for programs
+                            that copy binlog files byte for byte: a reader that caches table ids can report rows under the
+                            wrong table. Default: false.'
+                          type: boolean
+                          nullable: false
                       required:
                       - name
                       x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
                       - rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.privileges) ? 1 : 0) + (has(self.requireTls)
                           ? 1 : 0) + (has(self.queryAs) ? 1 : 0) + (has(self.tables) ? 1 : 0) + (has(self.uncompressEvents)
-                          ? 1 : 0)'
-                        message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables
-                          and uncompressEvents'
+                          ? 1 : 0) + (has(self.keepTableIds) ? 1 : 0)'
+                        message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables,
+                          uncompressEvents and keepTableIds'
                   revision:
                     description: Raised by `kubectl kingbus users`. While it is set, the users can change only together with
                       a higher number, so that an outdated manifest is refused.
@@ -928,6 +1209,13 @@ spec:
                     maxLength: 24
                   storageClassName:
                     description: Storage class of the volumes. Immutable.
+                    type: string
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    minLength: 1
+                    maxLength: 253
+                  initialStorageClassName:
+                    description: Like storageClassName, which overrides it. It may change, but an existing cluster keeps its
+                      class.
                     type: string
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     minLength: 1
@@ -1702,6 +1990,22 @@ spec:
                   type: string
                 maxProperties: 64
                 nullable: true
+              initialNodeSelector:
+                description: Like nodeSelector, which overrides it. But if it is added or changed later, the pods only prefer
+                  such nodes, because their volumes may be tied to others.
+                type: object
+                additionalProperties:
+                  type: string
+                maxProperties: 64
+                nullable: true
+              spread:
+                description: 'Required: no two pods share a host, and a pod waits until it has its own. In an existing cluster,
+                  that takes effect once its pods run on different hosts. Default: Preferred. A change restarts no running
+                  pod.'
+                type: string
+                enum:
+                - Preferred
+                - Required
               affinity:
                 description: Affinity of the pods; by default they prefer different nodes.
                 properties: {nodeAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
@@ -2406,6 +2710,32 @@ spec:
                 - former
                 - to
                 nullable: true
+              placement:
+                description: Where the nodes and the servers run, and which losses the cluster survives.
+                type: object
+                properties:
+                  survives:
+                    description: 'The largest loss after which writes go on: Zone, Host, Process, Nothing or Unknown.'
+                    type: string
+                  members:
+                    description: The nodes and the managed servers.
+                    type: array
+                    maxItems: 64
+                    items:
+                      type: object
+                      properties:
+                        name:
+                          description: The node's pod, or the server's address.
+                          type: string
+                        host:
+                          description: Its Kubernetes node, if that is known.
+                          type: string
+                        zone:
+                          description: The zone of that Kubernetes node, if it is known.
+                          type: string
+                required:
+                - survives
+                nullable: true
               gtid:
                 description: GTID sets.
                 type: object
@@ -2526,9 +2856,9 @@ spec:
                   - server
                   - message
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Healthy, Reconciling and Stalled.
-                  With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and with an archive
-                  also Archived.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, SurvivesHostLoss, Healthy, Reconciling
+                  and Stalled. With source.failover also Protected and SourceRoutable, with its autoFill also Filled, and
+                  with an archive also Archived. With source.standby also Standby, and after the takeover LateCommits.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -2539,7 +2869,7 @@ spec:
                   properties:
                     type:
                       description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable,
-                        Filled, Archived, Healthy, Reconciling or Stalled.
+                        SurvivesHostLoss, Filled, Archived, Healthy, Reconciling or Stalled.
                       type: string
                       maxLength: 316
                     status:
