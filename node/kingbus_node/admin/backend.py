@@ -222,6 +222,7 @@ class NodeBackend:
             is_standby=is_standby(config, state.metadata),
             standby=None if outlook is None else outlook.standby,
             takeover=_takeover(config, state.metadata),
+            accepted_differences=config.source.failover.accept_differences,
         )
 
     def _placement(self) -> Placement:

@@ -403,7 +403,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "ServerHealth": {
         "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",
-        "compared_at": "When `kingbus replicas verify` last compared it with the source, as Unix time; null if never.",
+        "compared_at": "When its rows were last compared with the source's, as Unix time; null if never.",
+        "proved": "Whether a replica is known to have the source's rows.",
+        "comparing": "Whether the leader is comparing its rows with the source's, or is about to.",
+        "comparison_error": "Why the leader's comparisons of it fail; empty if they do not.",
         "rejoin": "The last automatic rejoin of a former source; null for another server, or if rejoining is manual.",
         "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
         "promoted.",
@@ -587,6 +590,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "standby": "Whether the standby could take over; null if the cluster is none, or the leader has not responded.",
         "takeover": "The last takeover; null if there was none, or if the cluster is a standby.",
         "reason_parts": "Those of `reasons` that have a cause, in parts.",
+        "accepted_differences": "This node's `source.failover.accept_differences`.",
     },
     "Step": {
         "text": "What the step does.",

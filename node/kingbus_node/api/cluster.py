@@ -146,6 +146,7 @@ class Status:
     is_standby: bool = False
     standby: Standby | None = None
     takeover: Takeover | None = None
+    accepted_differences: Sequence[str] = ()
 
     def typed_reasons(self) -> list[Text | Problem]:
         """Return ``reasons``, with each one that the node has also sent in parts as a problem."""

@@ -73,6 +73,9 @@ class ServerHealth:
     unknown_login: bool = False
     was_source: bool = False
     purge_obstacle: str = ""
+    proved: bool = False
+    comparing: bool = False
+    comparison_error: Text = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from kingbus_node.config.values import (
     Interval,
     Keyword,
     LogLevel,
+    Names,
     ServerId,
     Size,
     StartPosition,
@@ -194,6 +195,8 @@ class Failover(_Section):
     ``stalled_after``: like ``after``, for a source that answers but cannot commit, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``purge_binlogs``: the bytes of its own binlogs that each server keeps. None means that Kingbus purges none.
+    ``compare_every``: seconds after which the leader compares a server's rows with the source's again.
+    ``accept_differences``: the settings and objects in which a server may differ from the source, and still replace it.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """
 
@@ -210,6 +213,8 @@ class Failover(_Section):
     stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
     purge_binlogs: Size | None = None
+    compare_every: Annotated[Duration, Field(ge=1)] = 7 * 86400.0
+    accept_differences: Names = ()
     admin_user_file: FilePath | None = None
     admin_password_file: FilePath | None = None
 

@@ -176,6 +176,7 @@ Endpoint = Annotated[Address, with_default_port(MYSQL_PORT), AfterValidator(requ
 FilePath = Annotated[Path, AfterValidator(_relative_to_file)]
 Keyword = BeforeValidator(_keyword)
 Endpoints = Annotated[tuple[Endpoint, ...], BeforeValidator(_split_commas)]
+Names = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], BeforeValidator(_split_commas)]
 Groups = Annotated[dict[str, tuple[str, ...]], BeforeValidator(parse_groups)]
 _Algorithm = Annotated[Literal["zlib", "zstd", "uncompressed"], Keyword]
 Compression = Annotated[tuple[_Algorithm, ...], BeforeValidator(_split_commas), Field(min_length=1)]

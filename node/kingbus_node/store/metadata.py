@@ -275,6 +275,22 @@ class LastComparison(NamedTuple):
     time: int  # Unix seconds
 
 
+class AlteredTable(NamedTuple):
+    """A table that a statement may have filled with values that each server makes up by itself."""
+
+    number: int  # of the last such statement
+    database: str
+    table: str  # empty for all tables
+
+
+@dataclass(frozen=True, slots=True)
+class AlteredTables:
+    """The statements in the log after which a copy of a table must be compared again: see `failover.proof`."""
+
+    count: int = 0
+    tables: Sequence[AlteredTable] = ()
+
+
 class Unrewound(NamedTuple):
     """The servers that may have transactions which a hand-over has discarded: see `failover.lost_region`."""
 
@@ -393,6 +409,7 @@ class Metadata(Mapping[str, Json]):
     repeated_gtids: Key[Mapping[str, str]] = Key("repeated_gtids", {})  # the last that left a doubt on each server
     quick_skips: Key[Mapping[str, str]] = Key("quick_skips", {})  # likewise: see `PolledServer.quick_skip`
     open_statements: Key[OpenStatements | None] = Key("open_statements", None)
+    altered_tables: Key[AlteredTables] = Key("altered_tables", AlteredTables())
     comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
     last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate
