@@ -16,6 +16,7 @@ There is no I/O, clock, thread or global state here, so tests run in microsecond
 `changed_tables`  the tables that a statement changes; `tokens` reads its text, and `table_names` has names and patterns
 `statement_kind`  a statement's verb and the kind of its object, after any comments
 `statement_changes`  finds the changes of rows that MariaDB has logged as statements
+`made_up_values`  the tables that a DDL statement may fill with other rows on each server
 `filtering`     rewrites transactions for a user with a table filter or ``uncompress_events``
 
 Invalid input raises `errors.BinlogError`, which says what was expected, what was found, and where.

@@ -24,6 +24,9 @@ BEGIN: Final = 1
 COMMIT: Final = 2
 """COMMIT, ROLLBACK, or (MySQL) XA ROLLBACK: the transaction ends."""
 
+XA: Final = b"XA "
+"""The start of every XA statement, which the server writes itself."""
+
 QUERY_HEADER: Final = 13
 """Bytes of a QUERY event's post-header; then status variables, schema, a NUL, the statement."""
 
@@ -33,6 +36,7 @@ _POST_HEADER = np.dtype(
     [("thread_id", "<u4"), ("seconds", "<u4"), ("schema", "u1"), ("error", "<u2"), ("status", "<u2")]
 )
 _LENGTHS = Struct("<8xB2xH")  # of the schema and of the status variables, in the post-header
+_THREE = np.dtype([("text", "S3")])
 _FIVE = np.dtype([("text", "S5")])
 _SIX = np.dtype([("text", "S6")])
 _EIGHT = np.dtype([("text", "S8")])
@@ -106,6 +110,15 @@ def is_begin_or_commit(buf: Buffer, start: Ints, end: Ints) -> Bools:
         at = statement_offsets(buf, start)
         _mark_equal(buf, kinds, at, end - at == 5, _FIVE, b"BEGIN", BEGIN)
         _mark_equal(buf, kinds, at, end - at == 6, _SIX, b"COMMIT", COMMIT)
+    return np.not_equal(kinds, STATEMENT)
+
+
+def is_commit_or_xa(buf: Buffer, start: Ints, end: Ints) -> Bools:
+    """Return which valid QUERY events, given by their offsets without the checksum, are COMMIT or an XA statement."""
+    kinds = np.full(len(start), STATEMENT, dtype=np.uint8)
+    at = statement_offsets(buf, start)
+    _mark_equal(buf, kinds, at, end - at == 6, _SIX, b"COMMIT", COMMIT)
+    _mark_equal(buf, kinds, at, end - at >= len(XA), _THREE, XA, COMMIT)
     return np.not_equal(kinds, STATEMENT)
 
 

@@ -16,6 +16,7 @@ Beside those:
 
 `other_replicas`   decides whether `acknowledger` leaves semi-sync to the source's other replicas
 `statement_marker` records where a MariaDB log has changes in statement format
+`alteration_marker` records the tables that DDL may have filled with other rows on each server
 `commit_progress`  decides from the samples of `commit_monitor` whether the source's commits finish; pure
 `names`            the names of binlog files
 `settings`         the source settings in the cluster metadata, and the changes that need a new connection

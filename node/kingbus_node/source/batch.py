@@ -46,6 +46,7 @@ from kingbus_node.binlog.statement_changes import last_statement_change
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.dbserver.client.framing import Frame, Framer
 from kingbus_node.dbserver.errors import StreamError
+from kingbus_node.source.alteration_marker import AlterationMarker
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, IngestCounters, PendingEntry
 from kingbus_node.source.errors import Diverged, UnexpectedFile
@@ -148,6 +149,8 @@ class Batcher:
         """Whether the source has found the start position: it has sent new events or a heartbeat."""
         self.statement_marker: StatementMarker | None = None
         """For MariaDB: learns of each change in statement format before its entry is collected."""
+        self.alteration_marker = AlterationMarker(log.state.metadata.altered_tables)
+        """Learns of each DDL statement before its entry is collected."""
         self._got_transaction = False  # whether this dump has delivered a transaction
 
     # Public interface
@@ -443,6 +446,7 @@ class Batcher:
             self._refuse_duplicates(found.groups)
         if self.statement_marker is not None and (gtid := last_statement_change(block.buffer, part, found)):
             self.statement_marker.note(gtid)
+        self.alteration_marker.read(block.buffer, part, found)
         self._skip_to = None
         self.positioned = True
         self._got_transaction = self._got_transaction or self._tracker.open or len(found) > 0

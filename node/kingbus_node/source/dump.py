@@ -208,6 +208,7 @@ class IngestDump:
             self._changes |= marker.take_changes()
         elif not is_ready:
             return
+        self._changes |= self._batcher.alteration_marker.take_changes()
         if self._may_be_anonymous:  # an entry that this adds can only delay an acknowledgement
             batch.entries = list(self._marker.mark(batch.entries))
             self._batcher.expect_anonymous(self._marker.is_anonymous)

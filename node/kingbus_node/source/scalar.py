@@ -27,7 +27,7 @@ from kingbus_node.binlog.gtid import GtidSet, encode_gtids
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.binlog.statement_changes import LOAD_DATA, is_statement_change
-from kingbus_node.binlog.statements import BEGIN, COMMIT, statement_kind
+from kingbus_node.binlog.statements import BEGIN, COMMIT, XA, statement_kind, statement_offset
 from kingbus_node.binlog.transactions import BODY_EVENTS
 from kingbus_node.dbserver.client.requests import SEMI_SYNC_MAGIC
 from kingbus_node.dbserver.client.semisync import PREFIX
@@ -150,8 +150,10 @@ class ScalarParser:
                 statement = statement_kind(event, size - trailer, self._flavor)
                 if statement == BEGIN:
                     state = _IN_BODY
-                elif statement == COMMIT or state == _AFTER_GTID:
+                elif statement == COMMIT or (state == _AFTER_GTID and event.startswith(XA, statement_offset(event))):
                     state = _BETWEEN
+                elif state == _AFTER_GTID:
+                    return None  # DDL, which must pass the `AlterationMarker`
                 elif self._mariadb and is_statement_change(event):
                     last_statement = gtids[-1]
             else:

@@ -163,6 +163,29 @@ class SourceModel:
 
     def write(self, *rows: bytes, domain: int = 0, server_id: int | None = None) -> str:
         """Write a transaction with these row events, and return its GTID."""
+        gtid = self._begin_group(domain, server_id, flags=12)
+        group = self.groups
+        if self.flavor is Flavor.MYSQL:
+            self._query(b"BEGIN")
+        else:
+            self._event(EventType.ANNOTATE_ROWS, b"insert", group=group)
+        for row in rows:
+            self._event(EventType.TABLE_MAP, b"table", group=group)
+            self._event(
+                EventType.WRITE_ROWS if self.flavor is Flavor.MYSQL else EventType.WRITE_ROWS_V1, row, group=group
+            )
+        self._event(EventType.XID, struct.pack("<Q", group), group=group)
+        return gtid
+
+    def write_ddl(self, statement: bytes) -> None:
+        self._begin_group(0, None, flags=0x21)  # standalone DDL
+        self._query(statement)
+
+    def _query(self, statement: bytes) -> None:
+        self._event(EventType.QUERY, bytes(8) + b"\0" + bytes(4) + b"\0" + statement, group=self.groups)
+
+    def _begin_group(self, domain: int, server_id: int | None, flags: int) -> str:
+        """Write a GTID event, and return the GTID. `flags`: MariaDB's."""
         self.groups += 1
         group = self.groups
         if isinstance(self.executed, GtidSet):
@@ -174,7 +197,6 @@ class SourceModel:
             self._event(
                 EventType.GTID, head + stamp.to_bytes(7, "little") + b"\xfc\x00\x01" + b"\0" * 4, group=group, gtid=gtid
             )
-            self._event(EventType.QUERY, bytes(8) + b"\0" + bytes(4) + b"\0BEGIN", group=group)
         else:
             server = server_id or self.server_id
             newest = self.executed.newest(domain)
@@ -182,15 +204,8 @@ class SourceModel:
             self.executed.update(domain, server, sequence)
             gtid = str(MariadbGtid(domain, server, sequence))
             saved, self.server_id = self.server_id, server
-            self._event(EventType.MARIADB_GTID, struct.pack("<QIB6x", sequence, domain, 12), group=group, gtid=gtid)
+            self._event(EventType.MARIADB_GTID, struct.pack("<QIB6x", sequence, domain, flags), group=group, gtid=gtid)
             self.server_id = saved
-            self._event(EventType.ANNOTATE_ROWS, b"insert", group=group)
-        for row in rows:
-            self._event(EventType.TABLE_MAP, b"table", group=group)
-            self._event(
-                EventType.WRITE_ROWS if self.flavor is Flavor.MYSQL else EventType.WRITE_ROWS_V1, row, group=group
-            )
-        self._event(EventType.XID, struct.pack("<Q", group), group=group)
         return gtid
 
     def purge(self, files: int) -> None:
