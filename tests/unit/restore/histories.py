@@ -204,6 +204,9 @@ def archived(flavor: Flavor, plan: list[str | bytes | Changes]) -> Iterator[tupl
             case "late":  # the cluster was a day behind its source
                 index, at = arrivals.pop()
                 arrivals.append((index, at + 86_400_000))
+            case "outage" | "backlog":  # the last three transactions arrive together, or each ten minutes late
+                late = arrivals[-1][1] + MINUTE // 1000
+                arrivals[-3:] = [(index, late if step == "outage" else at + 600_000) for index, at in arrivals[-3:]]
             case "anew":  # from the first transaction on
                 reset = Meta(json={"anew": source.file_id + 1, "purged": gtids_up_to(source, 1)})
                 arrivals.append((write(log, Entry(Kind.STATE, meta=reset), source.file()), source.now // 1000))

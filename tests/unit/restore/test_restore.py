@@ -65,6 +65,28 @@ def test_long_mariadb_transaction_is_dated_by_its_end() -> None:
         assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
 
 
+@pytest.mark.parametrize("apart", [[], ["store"]])
+def test_mariadb_time_is_refused_only_within_an_outage(apart: list[str]) -> None:
+    with archived(Flavor.MARIADB, ["one", *apart, "three", "outage", *apart, "one", "one"]) as (settings, _, directory):
+
+        def restored(minutes: float) -> str:
+            return restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + int(minutes * MINUTE)))
+
+        assert (restored(0.5), restored(1), restored(4.5)) == ("0-1-1", "0-1-1", "0-1-5")
+        for minutes in (1.01, 1.5, 3.5):
+            with pytest.raises(RestoreError, match="cannot tell whether 0-1-2 "):
+                restored(minutes)
+
+
+@pytest.mark.parametrize(("minutes", "doubtful"), [(11, "0-1-3"), (13, "0-1-4")], ids=["goes on", "ends the archive"])
+def test_mariadb_time_at_which_a_backlog_arrives_is_refused(minutes: int, doubtful: str) -> None:
+    with (
+        archived(Flavor.MARIADB, ["one", "three", "backlog"]) as (settings, _, directory),
+        pytest.raises(RestoreError, match=f"cannot tell whether {doubtful} "),
+    ):
+        restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + minutes * MINUTE - 1000))
+
+
 @pytest.mark.parametrize("flavor", Flavor)
 def test_time_before_the_archive_is_refused(flavor: Flavor) -> None:
     with (

@@ -50,7 +50,9 @@ from kingbus_node.util.suggestions import shell_words, suggest
 _MAX_SKEW: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
 _MAX_TRANSIT: Final = 300_000
-"""Microseconds that a commit may take to arrive through a replica, sampling included, before that counts as lag."""
+"""Microseconds that a commit may take to arrive, sampling included, before that counts as lag."""
+_MAX_DELAY: Final = 3 * SECOND
+"""How long after the start of its second a transaction without a commit time may arrive, and still count as prompt."""
 _MAX_REORDERING: Final = 2 * SECOND
 """How far apart in time one server's transactions may be if a parallel replica commits them in another order."""
 _NEVER: Final = 1 << 62
@@ -102,6 +104,7 @@ class _Transaction(NamedTuple):
     time: int  # its commit time, in Unix microseconds; the latest possible one if the binlog has none
     uncertainty: str  # why that time is uncertain
     logged: int  # the later of `time` and the source's own commit time
+    began: int | None  # if the binlog has no commit time: the second in which its last statement began
     relayed_since: int | None  # if the source got it from another server: its earliest possible commit time
     source: StoredSource  # from which it came
     start: FilePosition
@@ -294,6 +297,7 @@ class TargetResolver:
                 f"the archive begins after that time, with {following.name} at {format_time(following.time // 1000)}"
             )
         self._refuse_late_commits(following, timestamp)
+        self._refuse_late_arrivals(following, timestamp)
         self._refuse_clock_step(last, timestamp)
         return self._stop_before(following.entry, following.row, following.checksum)
 
@@ -369,6 +373,36 @@ class TargetResolver:
                     f"{format_time(txn.time // 1000)}, and its binlog has no commit times",
                     advice=Message("Find the transaction ", txn.search_advice),
                 )
+
+    def _refuse_late_arrivals(self, stop: _Transaction, timestamp: int) -> None:
+        """Raise RestoreError if `stop` or a later transaction may have been committed by `timestamp`, and arrived late.
+
+        That is for binlogs without commit times. Whatever has held a transaction up, such as an outage, a backlog or a
+        change of leader, it has begun well before it arrived. So has a long statement, which cannot be told from that.
+        """
+        doubtful = None
+        with suppress(ObjectError, ColdObjectError):
+            for txn in self._scan(stop.entry.index):
+                if not isinstance(txn, _Transaction) or txn.began is None:
+                    break
+                if txn.order < stop.order or txn.began > txn.time + _MAX_SKEW:  # a client has dated that one ahead
+                    continue
+                is_prompt = txn.time - txn.began <= _MAX_DELAY
+                # A binlog is in the order of the commits, so all the following ones are after that time too.
+                if txn.began >= timestamp or (is_prompt and txn.began + SECOND > timestamp):
+                    return
+                is_overdue = txn.time > timestamp + _MAX_TRANSIT
+                # One that arrived just after that time is no error, but may be the head of a backlog.
+                doubtful = txn if is_overdue or not is_prompt else None
+                if is_overdue:
+                    break
+        if doubtful is not None:
+            raise RestoreError(
+                f"cannot tell whether {doubtful.name} was committed by that time",
+                cause=f"it began at {format_time((doubtful.began or 0) // 1000)}, reached the cluster at "
+                f"{format_time(doubtful.time // 1000)}, and its binlog has no commit times",
+                advice=Message("Find the transaction ", doubtful.search_advice),
+            )
 
     def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
         """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
@@ -667,6 +701,7 @@ class TargetResolver:
                 time=time,
                 uncertainty=uncertainty,
                 logged=max(time, commit.logged),
+                began=None if commit.is_exact or commit.logged else commit.time,
                 relayed_since=commit.time if is_relayed else None,
                 source=source,
                 start=FilePosition(file, starts[row]),
