@@ -14,7 +14,7 @@ from kingbus_node.binlog.statement_kind import TABLES, read_kind
 from kingbus_node.binlog.table_names import ANY_TABLE, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 
-_SAFE_VERBS: Final = frozenset({
+SAFE_VERBS: Final = frozenset({
     "", "CREATE", "DROP", "TRUNCATE", "ANALYZE", "OPTIMIZE", "FLUSH", "GRANT", "REVOKE", "SET", "INSTALL", "UNINSTALL",
     "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA",
     "INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO",
@@ -96,7 +96,7 @@ def _read(tokens: Tokens, sql_mode: int) -> Alteration:
             return Alteration()
         case "REPAIR":  # each server keeps the rows that it can still read
             return Alteration(tokens.names() if tokens.find(*TABLES) != "VIEW" else ())
-        case verb if verb in _SAFE_VERBS:
+        case verb if verb in SAFE_VERBS:
             return Alteration()
     raise NotUnderstoodError
 

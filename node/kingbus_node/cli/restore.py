@@ -75,9 +75,9 @@ _NAMED_TOGETHER: Final = ("--skip-gtid", "--backup", "--accept-differences", "--
 @click.option(
     "--accept-differences",
     is_flag=True,
-    help="Continue in three cases that are otherwise errors: the loaded data differs from the backup, the dump file "
-    "covers only part of the server, or later transactions have written values from a --skip-gtid transaction back "
-    "into rows.",
+    help="Continue in four cases that are otherwise errors: the loaded data differs from the backup, the dump file "
+    "covers only part of the server, a replayed ALTER TABLE has made up values, or later transactions have written "
+    "values from a --skip-gtid transaction back into rows.",
 )
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")

@@ -17,6 +17,7 @@ from kingbus_node.binlog.transactions import Boundaries
 from kingbus_node.store.metadata import AlteredTable, AlteredTables, Changes, Metadata
 
 MAX_TABLES: Final = 50
+_MAX_GTIDS: Final = 20
 
 _MOST_READ: Final = 2 * MAX_STATEMENT  # bytes of an event: all that `Statement.read` needs, and within its first packet
 
@@ -38,14 +39,17 @@ class AlterationMarker:
         starts = events.start[rows]
         ends = starts + events.size[rows] - CHECKSUM_LENGTH * found.checksummed[rows]
         others = ~is_commit_or_xa(buffer, starts, ends)
-        for start, end in zip(starts[others].tolist(), ends[others].tolist(), strict=True):
+        for row, start, end in zip(*(column[others].tolist() for column in (rows, starts, ends)), strict=True):
             event = bytes(buffer[start : min(end, start + _MOST_READ)])
             try:
-                self.note(read_alteration(Statement.read(Reader([event]))))
+                alteration = read_alteration(Statement.read(Reader([event])))
             except BinlogError:  # a compressed statement that is damaged, or too long
-                self.note(NOT_UNDERSTOOD)
+                alteration = NOT_UNDERSTOOD
+            if alteration.made_up or alteration.moves:
+                group = (found.groups.index < row).nonzero()[0][-1:]
+                self.note(alteration, str(found.groups.take(group).gtids()))
 
-    def note(self, alteration: Alteration) -> None:
+    def note(self, alteration: Alteration, gtid: str = "") -> None:
         """Give the next number to the tables that a statement affects, if there are any."""
         affected = alteration.affected(self._lists)
         names = {(database, table) if database and table else ("", "") for database, table in affected}
@@ -58,7 +62,8 @@ class AlterationMarker:
             oldest, tables = tables[: 1 - MAX_TABLES], tables[1 - MAX_TABLES :]
             if all(item.table for item in tables):  # else a newer item stands for all tables already
                 tables.insert(0, AlteredTable(oldest[-1].number, "", ""))
-        self._record = AlteredTables(number, tables)
+        gtids = [*self._record.gtids, gtid] if gtid and alteration.made_up else self._record.gtids
+        self._record = AlteredTables(number, tables, gtids[-_MAX_GTIDS:])
 
     def _lists(self, name: TableName) -> bool:
         return any(is_same_table(name, TableName(item.database, item.table)) for item in self._record.tables)

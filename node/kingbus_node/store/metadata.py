@@ -289,6 +289,7 @@ class AlteredTables:
 
     count: int = 0
     tables: Sequence[AlteredTable] = ()
+    gtids: Sequence[str] = field(default=(), metadata={"sparse": True})  # of the latest ones, for a restore's script
 
 
 class Unrewound(NamedTuple):

@@ -200,6 +200,26 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
         run_recipe(pool.directory, f"{client}; replay", server)
 
 
+@pytest.mark.long
+def test_replay_that_would_make_up_values_is_refused_unless_accepted(pool: Pool, flavor: Flavor) -> None:
+    source, server = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
+    node = archiving(pool, source)
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.link (n INT)")
+    run_recipe(pool.directory, DUMP[flavor][0], source)
+    run_recipe(pool.directory, DUMP[flavor][1], server)
+    source.sql("INSERT INTO shop.link VALUES (1)", "ALTER TABLE shop.link ADD id SERIAL")
+    numbering = last_gtid(source)
+    wait_gtids_archived(source, node)
+    assert f"Rows may differ after {numbering}" in refusal(pool.directory, server)
+    run_recipe(pool.directory, f"replay --before-gtid {numbering}", server)
+    client = f"""{flavor}() {{ command {flavor} "$@" --init-command="SET @accept_differences = 1"; }}"""
+    run_recipe(pool.directory, f"{client}; replay", server)
+    source.sql("INSERT INTO shop.link (n) VALUES (2)")
+    wait_gtids_archived(source, node)
+    run_recipe(pool.directory, "replay", server)  # the server has passed the statement
+    assert table_sums(server) == table_sums(source)
+
+
 def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Pool) -> None:
     source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
     node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"

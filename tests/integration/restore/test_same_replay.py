@@ -58,13 +58,16 @@ class Tokyo(Shop):
         options = ["--master-data", "--gtid"] if source.flavor is Flavor.MARIADB else []
         options += ["--single-transaction", f"--result-file={self.file}", "--databases", "app"]
         run(source.binaries.dump, "--no-defaults", "-h127.0.0.1", f"-P{source.port}", "-uroot", *options)
-        source.sql("ALTER TABLE app.link ADD id SERIAL", "UPDATE app.item SET price = 0")
+        source.sql("UPDATE app.item SET price = 0")
         self.mistake = last_gtid(source)
         source.sql("UPDATE app.item SET stock = 4 WHERE id = 2")
         self.sale = last_gtid(source)
         source.sql("ALTER TABLE app.bill ADD created DATETIME NOT NULL DEFAULT CURRENT_TIMESTAMP")
         self.migration = last_gtid(source)
         source.sql("ALTER TABLE app.bill MODIFY paid DATETIME")
+        source.sql("ALTER TABLE app.link ADD id SERIAL")
+        self.numbering = last_gtid(source)
+        source.sql("RENAME TABLE app.link TO app.pair")
         self.archive()
 
     def empty_server(self) -> Server:
@@ -86,21 +89,32 @@ def tokyo(request: pytest.FixtureRequest, module_pool: Pool):
 
 def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tokyo: Tokyo) -> None:
     server = tokyo.empty_server()
-    done = tokyo.cli(server, "--skip-gtid", tokyo.mistake, check=False)
+    skipping = "--skip-gtid", tokyo.mistake, "--before-gtid", tokyo.numbering
+    done = tokyo.cli(server, *skipping, check=False)
     assert "is complete" in done.stderr, done.stdout + done.stderr
     assert server.sql(TIMES) == tokyo.source.sql(TIMES)
     assert "binlog_ignore_db=stats" in done.stdout
-    assert "AUTO_INCREMENT column to app.link." in done.stdout
 
     assert done.returncode == 1
     assert server.sql("SELECT price FROM app.item") == [(100,), (0,)]
     named = [f"  app.item where id = 2, by {tokyo.sale}"]
     assert [line for line in done.stdout.splitlines() if "app.item" in line] == named
     assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []
-    again = tokyo.cli(server, "--skip-gtid", tokyo.mistake, "-o", "json", check=False)
+    again = tokyo.cli(server, *skipping, "-o", "json", check=False)
     assert again.returncode == 1
     assert json.loads(again.stdout)["kept_rows"] == [{"table": "app.item", "key": "id = 2", "gtid": tokyo.sale}]
-    assert named[0] in tokyo.cli(server, "--skip-gtid", tokyo.mistake, "--accept-differences").stdout
+    assert named[0] in tokyo.cli(server, *skipping, "--accept-differences").stdout
+
+
+@pytest.mark.long(but="mariadb-10.11")
+def test_restore_that_makes_up_values_fails_until_they_are_accepted(tokyo: Tokyo) -> None:
+    server = tokyo.empty_server()
+    for _ in range(2):
+        done = tokyo.cli(server, check=False)
+        assert (done.returncode, "app.pair (altered by" in done.stderr) == (1, True), done.stdout + done.stderr
+        assert server.sql(TIMES) == tokyo.source.sql(TIMES)
+    assert "Load backup" not in tokyo.cli(server, "--accept-differences").stdout
+    assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []
 
 
 @pytest.mark.long(but="mariadb-10.11")

@@ -194,6 +194,15 @@ def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
 
 
 @releases()
+def test_table_whose_ids_the_spare_would_make_up_is_refused(site):
+    site.begin("CREATE TABLE t (n INT); INSERT INTO t VALUES (1), (2)")
+    site.work("ALTER TABLE t ADD id SERIAL PRIMARY KEY")
+    names = site.mistake(STATEMENT + "DELETE FROM t")
+    with site.unchanged():
+        assert "other rows than the source had in d.t" in site.with_spare(*names, code=1)["stderr"]
+
+
+@releases()
 def test_old_definition_settles_migrations_that_the_binlog_leaves_open(site):
     site.begin(
         "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, n INT, e ENUM('x', 'ü'), s CHAR(3) CHARSET utf8)",

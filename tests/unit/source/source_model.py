@@ -177,9 +177,10 @@ class SourceModel:
         self._event(EventType.XID, struct.pack("<Q", group), group=group)
         return gtid
 
-    def write_ddl(self, statement: bytes) -> None:
-        self._begin_group(0, None, flags=0x21)  # standalone DDL
+    def write_ddl(self, statement: bytes) -> str:
+        gtid = self._begin_group(0, None, flags=0x21)  # standalone DDL
         self._query(statement)
+        return gtid
 
     def _query(self, statement: bytes) -> None:
         self._event(EventType.QUERY, bytes(8) + b"\0" + bytes(4) + b"\0" + statement, group=self.groups)

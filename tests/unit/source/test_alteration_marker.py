@@ -29,13 +29,14 @@ def test_record_is_in_the_log_ahead_of_the_statement(flavor, chunk):
         numbering = f"ALTER TABLE d.{table} ADD id SERIAL".encode()
         origin.write(b"row")
         origin.write_ddl(b"ALTER TABLE d.other ADD n INT")
-        origin.write_ddl(numbering)
+        gtid = origin.write_ddl(numbering)
         origin.write(b"row")
         harness.session(origin, chunks=cycle([chunk]))
 
         before = next(at for at, entry in enumerate(harness.log.entries) if numbering in bytes(entry.payload))
         record = harness.log.state_at(before).metadata.altered_tables
         assert (record.count, record.tables[-1]) == (number, AlteredTable(number, "d", table))
+        assert record.gtids[-1] == gtid
     assert len(harness.log.state.metadata.altered_tables.tables) == 2
     assert_holds(harness, origin)
 

@@ -28,6 +28,7 @@ must then equal the next backup.
 `record`         the journal of an unfinished restore; `cloned` carries it across a clone's restart
 `replay`         takes the server through the log, without the skipped transactions
 `kept_mistakes`  finds the rows in which a skipped transaction still has an effect
+`made_up_rows`   finds the tables that a replayed ALTER TABLE may have filled with other values than on the source
 `notes`          the notes at the end; `caveats` warns of differences from the source that a restore cannot check
 `tables`         ``--table``
 

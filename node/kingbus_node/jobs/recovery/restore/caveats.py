@@ -1,18 +1,11 @@
 """Names what a restore cannot make equal to the source, and cannot compare either."""
 
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 
-from kingbus_node.binlog.statement_kind import read_kind
-from kingbus_node.binlog.table_names import TableName
-from kingbus_node.binlog.tokens import NotUnderstoodError
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange
 from kingbus_node.store.source_variables import SourceVariables
 from kingbus_node.util.listing import list_some
-from kingbus_node.util.problems import Message
-from kingbus_node.util.suggestions import mention
 
 
 def binlog_filter_warnings(source: SourceVariables | None) -> Iterator[str]:
@@ -36,44 +29,3 @@ def float_warnings(server: Queries) -> Iterator[str]:
     if rows:
         names = list_some([str(name) for (name,) in rows])
         yield f"Warning: mysqldump and mariadb-dump round FLOAT values to six digits, as in {names}."
-
-
-def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[TableName], bool]) -> Iterator[Message]:
-    """Yield a warning if the `replayed` statements add an AUTO_INCREMENT column to a restored table."""
-    if tables := sorted({str(table) for table in map(numbered_table, replayed) if table and is_restored(table)}):
-        yield Message(
-            f"Warning: a replayed ALTER TABLE has added an AUTO_INCREMENT column to {list_some(tables)}. A server "
-            "numbers rows in the order in which it stores them, so a table that had no primary key can have other "
-            "numbers than on the source. A later backup has the source's, and ",
-            mention("backup verify"),
-            " compares the two.",
-        )
-
-
-def numbered_table(change: SchemaChange) -> TableName | None:
-    """Return the table to which a statement adds an AUTO_INCREMENT column, if it does. The type SERIAL implies that."""
-    tokens = change.tokens()
-    # A statement whose table cannot be told from its text gives no warning.
-    with suppress(NotUnderstoodError):
-        kind = read_kind(tokens)
-        if (kind.verb, kind.object) != ("ALTER", "TABLE"):
-            return None
-        tokens.skip("IF", "EXISTS")
-        table = tokens.name()
-        is_adding = False  # within an ADD clause
-        depth = 0  # of parentheses; only a comma outside them ends a clause
-        follows_name = False  # a column can be called serial, too
-        while token := tokens.advance():
-            depth += {"(": 1, ")": -1}.get(token, 0)
-            if token == "ADD":
-                is_adding = True
-                tokens.skip("COLUMN")
-                # Pass over the name of the new column, so that it is not taken for a keyword.
-                if tokens.at_name:
-                    tokens.advance()
-            elif token == "," and not depth:
-                is_adding = False
-            elif is_adding and (token == "AUTO_INCREMENT" or (token == "SERIAL" and follows_name)):
-                return table
-            follows_name = token not in ("(", ",", "AFTER")
-    return None

@@ -44,7 +44,7 @@ class _Events:
         self._dropped: set[EventKey] = set()
 
     def apply(self, tokens: Tokens) -> None:
-        """Take account of one CREATE, ALTER or DROP statement. Raises NotUnderstoodError."""
+        """Take account of one statement. Raises NotUnderstoodError."""
         verb, kind, replaces, _ = read_kind(tokens)
         if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
         tokens.skip("EXISTS")

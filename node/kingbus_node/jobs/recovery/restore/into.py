@@ -42,7 +42,8 @@ from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
-from kingbus_node.jobs.recovery.restore.notes import replay_warnings, server_notes
+from kingbus_node.jobs.recovery.restore.made_up_rows import refuse_made_up_rows
+from kingbus_node.jobs.recovery.restore.notes import load_warnings, server_notes
 from kingbus_node.jobs.recovery.restore.plan import (
     ChangingPlan,
     ClonePlan,
@@ -419,10 +420,13 @@ class RestoreInto:
         restore = self._restore
         session = self._session
         self._check_position(plan)
+        # On a spare, ``backup verify`` compares the rows, and ``binlogs undo`` has checked the tables that it reads.
+        if not (plan.request.accept_differences or plan.request.spare):
+            refuse_made_up_rows(restore, session, plan, record)
         notes: list[Text] = []
         notes += FillReport.read(session).lines()
         notes += restore_events(restore, session, record, session.tick)
-        notes += replay_warnings(restore, session, plan, record)
+        notes += load_warnings(session, record)
         notes += self._finish_tables(plan)
         notes += server_notes(restore, session, plan)
         if at_target is not None:

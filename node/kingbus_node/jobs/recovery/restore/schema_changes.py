@@ -1,4 +1,4 @@
-"""Finds the CREATE, ALTER and DROP statements in a restore's log."""
+"""Finds the statements that may change the schema in a restore's log."""
 
 import contextlib
 import re
@@ -7,12 +7,14 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from kingbus_node.binlog.changed_tables import MAX_STATEMENT
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType
 from kingbus_node.binlog.event import Query
+from kingbus_node.binlog.made_up_values import SAFE_VERBS
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
-from kingbus_node.binlog.statement_kind import statement_kind
+from kingbus_node.binlog.statement_kind import DEFINING, statement_kind
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.binlog.walk import Transaction
@@ -20,7 +22,6 @@ from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.reader import LogReader
 
 _BLOCK: Final = 4 << 20
-_HEAD: Final = 16384  # bytes of a statement: enough for all but a stored program's body
 _QUERY: Final = np.dtype(
     {
         "names": ["size", "schema", "status"],
@@ -32,13 +33,14 @@ _SQL_MODE: Final = 1  # the code of that status variable
 
 
 class SchemaChange(NamedTuple):
-    """A statement, as far as its first `_HEAD` bytes. `schema` is its default schema."""
+    """A statement, as far as its first `MAX_STATEMENT` bytes. `schema` is its default schema."""
 
     gtid: str
     schema: str
     text: str
     end: FilePosition = FilePosition("", 0)
     sql_mode: int = 0
+    is_truncated: bool = False
 
     def tokens(self) -> Tokens:
         return Tokens(self.text, self.schema, self.sql_mode, truncated=False)  # only a program's body is cut off
@@ -58,7 +60,8 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
             view = BlockView.of(block)
             gtids = np.flatnonzero(np.isin(view.types, GTID_EVENTS))
             for row, change in _statements(view):
-                if statement_kind(change.text, change.sql_mode).verb in ("CREATE", "ALTER", "DROP"):
+                verb = statement_kind(change.text, change.sql_mode).verb
+                if verb in DEFINING or verb not in SAFE_VERBS:
                     earlier = int(np.searchsorted(gtids, row))
                     # The statement's GTID event is the last one before it, which may be in an earlier block.
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
@@ -84,16 +87,17 @@ def _statements(view: BlockView) -> Iterator[tuple[int, SchemaChange]]:
         checksum = view.is_whole(row) and has_valid_crc(event)
         if event[4] == EventType.QUERY:
             end = len(event) - CHECKSUM_LENGTH if checksum else len(event)
-            text = event[start : min(start + _HEAD, end)]
+            text = event[start : min(start + MAX_STATEMENT, end)]
         elif view.is_whole(row):
             # This is one of MariaDB's compressed statements. It is passed over unless the block has all of it.
-            text = Query.parse(event, checksum).statement[:_HEAD]
+            text = Query.parse(event, checksum).statement[:MAX_STATEMENT]
         else:
             continue
         schema_at = start - 1 - length
         variables = status_variables(event[HEADER_LENGTH + QUERY_HEADER : schema_at], until=_SQL_MODE)
         sql_mode = int.from_bytes(variables.get(_SQL_MODE, b""), "little")
-        yield row, SchemaChange("", _decode(event[schema_at : start - 1]), _decode(text), sql_mode=sql_mode)
+        schema = _decode(event[schema_at : start - 1])
+        yield row, SchemaChange("", schema, _decode(text), sql_mode=sql_mode, is_truncated=len(text) == MAX_STATEMENT)
 
 
 def _decode(data: bytes) -> str:

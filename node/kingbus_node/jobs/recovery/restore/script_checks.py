@@ -11,6 +11,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import has_gtid
 from kingbus_node.jobs.recovery.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.store.source_variables import stored_variables
@@ -49,6 +50,7 @@ def checks(restore: Restore, flavor: Flavor, own_id: int) -> Iterator[Check]:
     yield from _role_checks(flavor)
     yield from _setting_checks(flavor, restore.state)
     yield from _mysql_gtid_checks(restore) if flavor is Flavor.MYSQL else _mariadb_gtid_checks(restore)
+    yield from _made_up_checks(restore.state)
 
 
 def _role_checks(flavor: Flavor) -> Iterator[Check]:
@@ -112,6 +114,23 @@ def _setting_checks(flavor: Flavor, state: LogState) -> Iterator[Check]:
         )
 
 
+def _made_up_checks(state: LogState) -> Iterator[Check]:
+    """Refuse a server that would have to replay a statement for which it makes up values: see `made_up_rows`."""
+    assert state.executed is not None
+    for gtid in state.metadata.altered_tables.gtids:
+        if not has_gtid(state.executed, gtid):  # the record goes into the log ahead of its statement
+            continue
+        if state.flavor is Flavor.MYSQL:
+            lacks = f"NOT GTID_SUBSET('{gtid}', @@GLOBAL.gtid_executed)"
+        else:
+            domain, _, sequence = MariadbGtid.parse(gtid)
+            lacks = f"{_applied_sequence(domain)} < {sequence}"
+        yield Check(
+            f"@accept_differences IS NULL AND {lacks}",
+            f"'Rows may differ after {gtid}: use a newer backup, or SET @accept_differences = 1'",
+        )
+
+
 def _variable(flavor: Flavor, *names: str) -> str:
     """Return SQL for the value of a global variable with one of these names; NULL if the server has none."""
     listed = ", ".join(map(quote, names))
@@ -159,11 +178,10 @@ def _mariadb_gtid_checks(restore: Restore) -> Iterator[Check]:
     yield Check(is_beyond(end), f"'{_NEWER}'")
     # A copy of a source has the position in its binlog. Sequence numbers need not ascend, so an equal position counts.
     for domain in end.position():
-        applied = f"REGEXP_SUBSTR(@@gtid_slave_pos, '(?<![^,]){domain}-[^,]+')"
         logged = ", ".join(f"IFNULL({_sequence('@@gtid_binlog_state', gtid)}, 0)" for gtid in end if gtid[0] == domain)
         yield Check(
-            f"NOT FIND_IN_SET({applied}, @@gtid_binlog_pos)\n        AND GREATEST(0, {logged})"
-            f"\n        > CAST(CONCAT('0', SUBSTRING_INDEX({applied}, '-', -1)) AS UNSIGNED)",
+            f"NOT FIND_IN_SET({_applied(domain)}, @@gtid_binlog_pos)\n        AND GREATEST(0, {logged})"
+            f"\n        > {_applied_sequence(domain)}",
             "'This server has logged more than gtid_slave_pos says: on a copy of a source, set it to gtid_binlog_pos'",
         )
 
@@ -185,6 +203,15 @@ def mariadb_domain_checks(restore: Restore) -> Iterator[Check]:
                 f"NOT {is_at([last])} AND ({lacks_domain(last.domain)} OR {had} > 0)",
                 f"'A forced source switch gave up GTIDs up to {last}: skip them'",
             )
+
+
+def _applied(domain: int) -> str:
+    return f"REGEXP_SUBSTR(@@gtid_slave_pos, '(?<![^,]){domain}-[^,]+')"
+
+
+def _applied_sequence(domain: int) -> str:
+    """Return SQL for the sequence number of the server's position in a domain, or 0."""
+    return f"CAST(CONCAT('0', SUBSTRING_INDEX({_applied(domain)}, '-', -1)) AS UNSIGNED)"
 
 
 def lacks_domain(domain: int) -> str:

@@ -15,8 +15,9 @@ from typing import Protocol
 from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.tables import AllowedTables, ReplayFilter
+from kingbus_node.binlog.made_up_values import is_same_table
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
@@ -29,6 +30,7 @@ from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
 from kingbus_node.jobs.recovery.restore.job import await_target
+from kingbus_node.jobs.recovery.restore.made_up_rows import describe, find_made_up_rows
 from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start
@@ -48,7 +50,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.startup import free_large_buffers
-from kingbus_node.util.suggestions import shell_words
+from kingbus_node.util.suggestions import mention, shell_words
 
 
 class NothingToCompareError(Exception):
@@ -121,6 +123,8 @@ class SpareRestore(ABC):
             managed = context.cluster.managed_servers()
             plan = into.plan(RestoreRequest(managed=managed, spare=True, source_login=context.login, onward=onward))
             assert plan.dump is not None
+            if not isinstance(plan.dump, StoredClone):
+                self._refuse_made_up_rows(last, plan.start)
             what = "the whole server" if plan.tables is None else list_some(list(map(str, self._all_tables())))
             spare.observer.step(f"Restore {what} on {spare.address} from backup {plan.dump.name}")
             end_comparison(spare)
@@ -133,6 +137,7 @@ class SpareRestore(ABC):
                     at = file_position(first.state) if plan.start.is_by_position else None
                     start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
                     self._find_tables(last, read_definitions(spare), start)
+                    self._refuse_made_up_rows(last, plan.start)
                 self._log_differences(into, plan, last)
 
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
@@ -155,6 +160,27 @@ class SpareRestore(ABC):
         """Follow the schema from the backup's `definitions` through the log, to find each transaction's tables."""
         definitions = map(self._affected.note_definer, definitions)
         follow_schema(self._affected.schema, last, definitions, start, (), self._spare.tick, self._affected.watch)
+
+    def _refuse_made_up_rows(self, last: Restore, start: ReplayStart) -> None:
+        """Raise OperationError if the spare may get other values than the source had in a table that is compared."""
+        # The last transaction comes after all the rows that are read back.
+        found = find_made_up_rows(last, start, [self._originals[-1].name], self._spare.tick)
+        compared = self._all_tables()
+        if doubtful := {
+            table: statement
+            for table, statement in found.items()
+            if None in table or any(is_same_table(table, other) for other in compared)
+        }:
+            raise OperationError(
+                f"the spare server may get other rows than the source had in {describe(doubtful)}",
+                Reason.DIFFERS,
+                cause="the backup is older than that statement, for which each server makes up its own values",
+                advice=Message(
+                    "Restore the table with ",
+                    mention("restore"),
+                    " and its options --table and --accept-differences, check the values, and copy the rows back",
+                ),
+            )
 
     def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
         """Return the tables to restore, or None if it has to be the whole server.
