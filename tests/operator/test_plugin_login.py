@@ -27,6 +27,13 @@ def cluster(labels: dict[str, str]) -> Cluster:
     return Cluster(**dict.fromkeys(Cluster._fields) | {"resource": resource})
 
 
+def test_only_the_servers_of_the_spec_are_compared_with_that_login() -> None:
+    failover = {"candidates": [{"host": "db2", "port": 3307}], "readReplicas": [{"host": "db3"}]}
+    resource = {"spec": {"source": {"endpoints": [{"host": "db1"}], "failover": failover}}}
+    named = "db1", "db1:3306", "db2:3307", "db3", "db2", "db1:3307", "other:3306"
+    assert [*filter(cluster({})._replace(resource=resource).lists, named)] == [*named[:4]]
+
+
 def test_plugin_logs_in_as_the_administrator_of_the_resource(namespace: Namespace, tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "kubeconfig").write_text(kubeconfig(namespace.plane.admin))
     program = [str(kubernetes() / "kubectl"), f"--kubeconfig={tmp_path}/kubeconfig", f"--namespace={namespace.name}"]

@@ -30,6 +30,14 @@ class Cluster(NamedTuple):
         """Whether the chart kingbus-mysql has created it."""
         return is_database_chart(self.resource)
 
+    def lists(self, server: str) -> bool:
+        """Return whether HOST or HOST:PORT is the source, a candidate or a read replica of the spec."""
+        source = self.resource["spec"]["source"]
+        failover = source.get("failover", {})
+        listed = (*source["endpoints"], *failover.get("candidates", ()), *failover.get("readReplicas", ()))
+        addresses = [Address(one["host"], one.get("port", MYSQL_PORT)) for one in listed]
+        return any(server == str(one) or (server, MYSQL_PORT) == (one.host, one.port) for one in addresses)
+
 
 def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
     # As the plugin's first request, it shares the terminal, where a credential plugin may ask the user to log in.

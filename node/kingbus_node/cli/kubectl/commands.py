@@ -72,6 +72,7 @@ class Needs(NamedTuple):
     fills: bool = False  # only its fill does
     undoes: bool = False  # it does only if it needs the archive
     as_administrator: bool = False  # it logs in with the resource's administrator by default
+    for_any_server: bool = False  # but not if its server is one that the resource does not list
     restores_accounts: bool = False  # it also restores those of the database chart
     client: bool = False  # its Job needs the server's client program
 
@@ -94,7 +95,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "failover": Needs(spec=True, as_administrator=True),
     "passwords": Needs(spec=True, as_administrator=True),
     "replicas add": Needs(node=True, job=True, client=True),
-    "replicas verify": Needs(job=True),
+    "replicas verify": Needs(job=True, as_administrator=True, for_any_server=True),
     "restore --into": Needs(archive=True, job=True, client=True),
     "source drain": Needs(),
     "source rejoin --rebuild": Needs(node=True, job=True, client=True, as_administrator=True),

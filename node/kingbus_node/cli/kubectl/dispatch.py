@@ -188,7 +188,8 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
         return None
     cluster = find_cluster(kubectl, options.cluster)
     refuse_change_of_servers(cluster, words)
-    if not needs.as_administrator or options.manifest:
+    is_unlisted = needs.for_any_server and not cluster.lists(str(parse(words).values["server"]))
+    if not needs.as_administrator or options.manifest or is_unlisted:
         return _run_in_cluster(kubectl, cluster, options, needs, words)
     with needs_node_extra():
         from kingbus_node.cli.kubectl.secret_login import login_from_secret
