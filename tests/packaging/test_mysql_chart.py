@@ -62,6 +62,15 @@ def test_short_wait_is_the_default_only_with_rewinds(chosen, rejoin, wait) -> No
     assert failover.get("hostDownAfter") == ("2.5s" if rejoin == "Rewind" else None)
 
 
+def test_settings_of_the_comparison_are_passed_on_only_if_set_and_restart_no_server() -> None:
+    def failover(**chosen: object) -> dict:
+        return find(helm.template(CHART, *values(**chosen)), "BinlogCluster", "kingbus")["spec"]["source"]["failover"]
+
+    chosen = {"acceptDifferences": ["sql_mode", "app@%"], "compareEvery": "24h"}
+    assert failover(**chosen) == failover() | chosen  # which includes the digest of the servers' template
+    assert not failover(myCnf="sql_mode = ANSI").keys() & chosen.keys()
+
+
 def test_servers_get_a_priority_or_manual_only_by_their_number() -> None:
     objects = helm.template(CHART, "--set", "replicas=3,promotion.0.priority=10,promotion.2.manualOnly=true")
     source = find(objects, "BinlogCluster", "kingbus")["spec"]["source"]

@@ -3,13 +3,17 @@
 import signal
 
 import pytest
-from support.kube.server_pod import ServerPod
+from support.commands import run
+from support.kube.server_pod import CHART, ServerPod
 
 from kingbus_node.demo.waiting import wait_until
+from kingbus_operator.planning.changed_options import changed_variables
 
 pytestmark = pytest.mark.namespaces
 
 ODD = 'it\'s "\\n" $(a) `b` & é '
+OPTIONS = "/etc/mysql/conf.d/my.cnf"
+LIKE_JSON = 'DO 1 /* "sql_mode": {"Value": "}}, \\" */'
 PAUSE = "echo paused; sleep 600\n"
 PREPARE = "/etc/kingbus/scripts/prepare.sh"
 SET_UP = "/docker-entrypoint-initdb.d/set-up.sh"
@@ -100,6 +104,59 @@ def test_first_start_survives_a_kill_in_each_step_of_the_entrypoint(pod: ServerP
     assert_is_set_up(pod)
 
 
+def test_changed_option_replaces_a_persisted_value_and_an_unchanged_one_does_not(pod: ServerPod) -> None:
+    defaults = pod.files[OPTIONS]
+    pod.files[OPTIONS] = f"{defaults}\n\nsql_mode = ANSI_QUOTES\nmax_connections = 100\nwait_timeout = 100"
+    pod.start()
+    pod.wait_until_started()
+    pod.sql(
+        "SET PERSIST sql_mode = '', time_zone = '+02:00', max_connections = 200, wait_timeout = 200,"
+        f" collation_server = latin1_bin, init_connect = CONVERT(X'{LIKE_JSON.encode().hex()}' USING utf8mb4);"
+        "SET PERSIST_ONLY innodb_ft_min_token_size = 2"
+    )
+    (pod.volume / "last-start.cnf").unlink()  # as on a server that an earlier chart has started
+    pod.probe()
+    pod.stop()
+
+    changed = "sql-mode = NO_ZERO_DATE\ndefault_time_zone = +03:00\nloose_innodb_ft_min_token_size = 1"
+    pod.files[OPTIONS] = (
+        f"{defaults}\n\n{changed}\nmax_connections=100\ncharacter_set_server = ascii\nsuper_read_only = 0"
+    )
+    pod.start()
+    assert_is_set_up(pod)
+    names = "sql_mode", "time_zone", "innodb_ft_min_token_size", "collation_server", "wait_timeout", "max_connections"
+    values = pod.sql(f"SELECT {', '.join(f'@@GLOBAL.{name}' for name in names)}")
+    assert values == ["NO_ZERO_DATE", "+03:00", "1", "ascii_general_ci", "28800", "200"]
+    assert pod.sql("SELECT HEX(@@init_connect)") == [LIKE_JSON.encode().hex().upper()]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ("Loose-Sql-Mode=ANSI\n# a comment", "  sql_mode = ANSI ", ""),
+        ("sql_mode = ANSI\nsql_mode = ''", "sql_mode = ''\nsql_mode = ANSI", "sql_mode"),
+        ("default-time-zone = +02:00", "ansi", "time_zone sql_mode transaction_isolation"),
+        ("", "skip-autocommit  # why", "autocommit skip_autocommit"),
+        ("", "[mysqldump]\nquick\n[mysqld-8.4]\nmax_join_size = 9", "max_join_size sql_big_selects"),
+        (
+            "collation_server = utf8mb4_bin",
+            "",
+            (
+                "character_set_server character_set_database character_set_client character_set_connection "
+                "character_set_results collation_server collation_database collation_connection"
+            ),
+        ),
+    ],
+)
+def test_server_and_operator_agree_on_the_changed_variables(tmp_path, old: str, new: str, expected: str) -> None:
+    texts = f"[mysqld]\n{old}", f"[mysqld]\n{new}"
+    files = tmp_path / "old", tmp_path / "new"
+    for file, text in zip(files, texts, strict=True):
+        file.write_text(text)
+    printed = run("bash", CHART / "files/changed-variables.sh", *files).stdout
+    assert set(printed.split()) == changed_variables(*texts) == set(expected.split())
+
+
 def test_files_without_a_server_are_neither_deleted_nor_overwritten(pod: ServerPod) -> None:
     (pod.volume / "ibdata1").write_text("rows")
     pod.start()
@@ -108,6 +165,7 @@ def test_files_without_a_server_are_neither_deleted_nor_overwritten(pod: ServerP
     assert {file.name: file.read_text() for file in pod.volume.iterdir()} == {"ibdata1": "rows"}
 
 
+@pytest.mark.long
 def test_server_that_an_earlier_chart_left_half_set_up_is_fenced_and_not_ready(pod: ServerPod) -> None:
     pod.root_password = "root\r\n"  # that chart kept the carriage return in the password
     start_as_released(pod, PAUSE)

@@ -28,6 +28,13 @@ resources:
 #     max_connections = 500
 myCnf: ""
 
+# The settings and objects in which a server may differ from the source and still replace it, by the names that the
+# status gives them. A line that you change in myCnf needs no entry here.
+acceptDifferences: []
+
+# How often the rows of each candidate are compared with the source's, such as 24h. Default: 7d.
+compareEvery: ""
+
 # The priority and manualOnly of servers, by the number of their pod. For example:
 #   "1": {priority: 10}
 #   "2": {manualOnly: true}

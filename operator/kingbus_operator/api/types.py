@@ -409,6 +409,11 @@ class Failover(Model):
             "maxReadLag",
         ),
         Rule(
+            "!has(self.compareEvery) || self.compareEvery.matches('[1-9]')",
+            "source.failover.compareEvery must be at least 1s",
+            "compareEvery",
+        ),
+        Rule(
             "!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || "
             "(has(self.readReplicas) ? has(oldSelf.readReplicas) && self.readReplicas == oldSelf.readReplicas "
             ": !has(oldSelf.readReplicas))",
@@ -474,6 +479,16 @@ class Failover(Model):
         default=None,
         description="Purge the oldest binlogs of each listed server that has more than this size of them, such as 2Gi, "
         "once the cluster has their transactions. Default: no purge. Ignored with mode Off.",
+    )
+    compare_every: Duration | None = Field(
+        default=None,
+        description="How often the leader compares the rows of each candidate with the source's. Default: 7d.",
+    )
+    accept_differences: list[Annotated[str, Field(min_length=1, max_length=400)]] | None = Field(
+        default=None,
+        max_length=200,
+        description="The names of the settings and objects in which a server may differ from the source, and still "
+        "replace it. The leader does not give these settings the source's values. Changes restart no pod.",
     )
     auto_fill: AutoFill | None = Field(
         default=None,

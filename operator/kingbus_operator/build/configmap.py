@@ -224,6 +224,8 @@ def _source(inputs: Inputs) -> Json:
             "read_replicas": [address(endpoint) for endpoint in source.failover.read_replicas or ()] or None,
             "max_read_lag": source.failover.max_read_lag,
             "read_from_source": source.failover.read_from_source,
+            "compare_every": source.failover.compare_every,
+            "accept_differences": source.failover.accept_differences or None,
         }
         failover |= {key: value for key, value in optional.items() if value is not None}
         if source.failover.rejoin is not Rejoin.MANUAL:  # older nodes reject the key

@@ -43,6 +43,7 @@ _MAX_REASONS = 20
 _MAX_REASON_LENGTH = 1000
 _MAX_SOURCE_ITEMS = 100  # of the source's endpoints, and of its warnings
 _MAX_PARTS = 100  # of a message, and the words of a command
+_MAX_ACCEPTED = 1000
 _MAX_ITEMS = 32  # of any other list
 _MAX_ITEM_LENGTH = 600
 _MAX_POD_NAME_LENGTH = 63
@@ -59,6 +60,7 @@ _USED_ITEMS = {
     "foreign": slice(-_MAX_ITEMS, None),
     "obstacles": slice(_MAX_REASONS),
     "critical_hosts": slice(_MAX_ITEMS),
+    "accepted_differences": slice(-_MAX_ACCEPTED, None),  # the operator's own come last
     MESSAGE_KEY: slice(_MAX_PARTS),
     "command": slice(_MAX_PARTS),
 }
@@ -117,6 +119,7 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         is_standby=status.is_standby,
         standby=_standby(status.standby),
         takeover=status.takeover,
+        accepted_differences=tuple(status.accepted_differences),
     )
 
 
@@ -251,6 +254,8 @@ def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
         problem=_brief(_for_plugin(server.error or server.obstacle)),
         behind=server.behind,
         manual_only=server.manual_only,
+        awaits_comparison=server.comparing and not server.proved,
+        comparison_error="" if server.proved else _brief(_for_plugin(server.comparison_error)),
     )
 
 

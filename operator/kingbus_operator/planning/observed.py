@@ -90,6 +90,8 @@ class ServerView:
     problem: str = ""
     behind: bool = False  # whether it lags too much for a switchover
     manual_only: bool = False
+    awaits_comparison: bool = False  # whether the leader is comparing rows that it has not proved yet
+    comparison_error: str = ""  # why its rows cannot be proved
 
     @property
     def answers(self) -> bool:
@@ -136,6 +138,7 @@ class ServerSetPodView:
     started: bool  # whether it has passed its startup probe
     stuck: str | None = None  # why it cannot start or keeps crashing
     crashing_container: str | None = None
+    option_file: str = ""  # its annotation kingbus.io/my.cnf
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +150,7 @@ class ServerSetView:
     pods: tuple[ServerSetPodView, ...]
     missing_pods: tuple[str, ...] = ()
     template_digest: str | None = None  # the label kingbus.io/template of its pod template
+    option_file: str = ""  # the annotation kingbus.io/my.cnf of that template
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +217,7 @@ class NodeView:
     is_standby: bool = False  # of an empty node: whether its file would make a new cluster one
     standby: Standby | None = None
     takeover: Takeover | None = None
+    accepted_differences: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,6 +51,7 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
 )
 from kingbus_operator.planning.bootstrap import archive_problems, mark_volumes, volume_problems
+from kingbus_operator.planning.changed_options import variables_to_accept, with_changed_options_accepted
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
 from kingbus_operator.planning.initial_placement import with_initial_placement
@@ -71,7 +72,7 @@ from kingbus_operator.planning.reads import empty_stale_read_service, read_name_
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
 from kingbus_operator.planning.server_updates import ClusterState, ServerUpdate, plan_server_update
-from kingbus_operator.planning.servers import has_working_source
+from kingbus_operator.planning.servers import comparison_problems, has_working_source
 from kingbus_operator.planning.sizing import pods_wanted, target_size
 from kingbus_operator.planning.spread import keeps_one_pod_per_host
 from kingbus_operator.planning.standby import is_standby, removed_problem, unsupported_problems
@@ -230,6 +231,7 @@ def _plan_changes(
         *_read_token_problems(inputs),
         *unsupported_problems(desired.cluster.spec.source, observed),
         *servers.problems,
+        *comparison_problems(None if view is None else view.node),
     ]
     if unlisted is not None:
         problems.append(unlisted_source_problem(unlisted))
@@ -298,7 +300,8 @@ def _update_servers(
     if (update := desired.cluster.spec.source.rolling_update) is None:
         return ServerUpdate()
     leader = None if view is None else view.node
-    cluster = ClusterState(leader, has_working_source(desired, observed, leader), are_nodes_settled)
+    changed = variables_to_accept(desired.cluster, observed)
+    cluster = ClusterState(leader, has_working_source(desired, observed, leader), are_nodes_settled, changed)
     return plan_server_update(update, observed.server_set, cluster)
 
 
@@ -317,8 +320,9 @@ def _is_being_deleted(claim: ClaimView, observed: Observed) -> bool:
 def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
     live = _live_configuration(desired, observed)
     size = dig(observed.statefulset, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage")
+    cluster = with_changed_options_accepted(with_initial_placement(desired.cluster, observed), observed)
     return Inputs(
-        cluster=without_unknown_settings(with_initial_placement(desired.cluster, observed), observed, live),
+        cluster=without_unknown_settings(cluster, observed, live),
         image=desired.image,
         replicas=pods,
         certificates=desired.certificates,

@@ -131,6 +131,9 @@ def _why_waiting(desired: Desired, observed: Observed, leader: NodeView | None, 
         return "NoWritableServer", Message("no server takes the applications' writes: see ", suggest("source primary"))
     if (filled := by_kind.get("Filled")) is not None and not filled.holds:
         return "NotFilled", filled.message
+    # A candidate that can be promoted meanwhile, as after an upgrade of Kingbus, holds nothing up.
+    if leader is not None and (waiting := [s.server for s in leader.servers if s.awaits_comparison and s.problem]):
+        return "Comparing", f"the leader is comparing the rows of {', '.join(waiting)} with the source's"
     standby = desired.cluster.spec.source.standby
     if standby is not None and standby.take_over and by_kind[STANDBY].holds:
         return "NotTakenOver", by_kind[STANDBY].message

@@ -9,11 +9,14 @@ Kubernetes would replace the highest ordinal first, whatever its role. The rules
 3. The source is stopped only if an updated server can replace it at once.
 4. A server that is of no use as it is gets the new template without those conditions, because that may be the cure. It
    waits only until the updated servers have started.
+5. No server gets a new option before the leader accepts that difference: see `changed_options`.
+
+Whether a server is a faithful copy of the source is the leader's verdict, the same as for a promotion.
 
 A standby has only replicas, and reading its source takes the place of the applications' writes.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -44,6 +47,7 @@ class ClusterState:
     leader: NodeView | None
     has_working_source: bool
     are_nodes_settled: bool  # whether the nodes have this spec, and none is being restarted, added or removed
+    changed_variables: Sequence[str]  # by this update
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +74,7 @@ def plan_server_update(wanted: RollingUpdate, found: ServerSetView | None, clust
         return ServerUpdate(f"waiting for the controller of StatefulSet {name}")
     servers = [_Server(pod, _report_on(pod, cluster.leader)) for pod in found.pods]
     progress, restart = _next_step(found, servers, cluster)
-    return ServerUpdate(progress, restart, tuple(_stuck_pod_problems(found)))
+    return ServerUpdate(progress, restart, (*_stuck_pod_problems(found), *_refused_server_problems(servers)))
 
 
 def _next_step(
@@ -87,6 +91,8 @@ def _next_step(
         unready = [server.pod.name for server in servers if not server.pod.ready]
         return f"waiting for pod {unready[0]} to be ready" if unready else None, None
 
+    if cluster.leader is not None and (new := {*cluster.changed_variables} - {*cluster.leader.accepted_differences}):
+        return f"waiting for the leader to accept a difference in {min(new)}", None
     useless = [server for server in outdated if _is_useless(server, cluster)]
     if useless and all(server.pod.started for server in updated):
         return _restart(useless[0], "its template is outdated, and its server does not work")
@@ -190,6 +196,20 @@ def _unusable_statefulset(name: str, *, exists: bool) -> Problem:
         return Problem("StatefulSetMissing", summary, advice="create it, or correct the name")
     summary = f"Kubernetes itself restarts the pods of StatefulSet {name}, and may stop the source first"
     return Problem("UpdateStrategyNotOnDelete", summary, advice="set its updateStrategy.type to OnDelete")
+
+
+def _refused_server_problems(servers: list[_Server]) -> Iterator[Problem]:
+    """Report the updated servers that stop the update, because the leader would not promote them although they run."""
+    if all(server.pod.is_updated for server in servers):
+        return
+    for server in servers:
+        pod, report = server.pod, server.report
+        has_settled = pod.is_updated and pod.ready and pod.seconds_since_change >= UNREADY_TIMEOUT
+        if not has_settled or report is None or server.is_source or report.reads_only or not report.problem:
+            continue
+        if not (report.awaits_comparison or report.comparison_error):
+            summary = f"the update has stopped, because the server of pod {pod.name} cannot replace the source"
+            yield Problem("ServerNotPromotable", summary, cause=report.problem)
 
 
 def _stuck_pod_problems(found: ServerSetView) -> Iterator[Problem]:

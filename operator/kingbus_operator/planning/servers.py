@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Names
 from kingbus_operator.planning.actions import Event
@@ -26,6 +27,14 @@ def has_working_source(desired: Desired, observed: Observed, leader: NodeView | 
 def is_source_failing(leader: NodeView) -> bool:
     is_down = leader.health is not None and leader.health[0] == "down"  # also if the source answers, but commits hang
     return is_down or any(server.state != "up" for server in leader.servers if server.role == "source")
+
+
+def comparison_problems(leader: NodeView | None) -> Iterator[Problem]:
+    """Report the servers that stay unproved, because the leader fails to compare them."""
+    for server in () if leader is None else leader.servers:
+        if server.comparison_error:
+            summary = f"the rows of {server.server} could not be compared with the source's"
+            yield Problem("ComparisonFailed", summary, cause=server.comparison_error)
 
 
 def servers_status(leader: NodeView | None, current: Json) -> Json:

@@ -11,6 +11,7 @@ from kingbus_operator.shell.source_services import PodsBySelector
 
 _REVISION_LABEL: Final = "controller-revision-hash"
 _DIGEST_LABEL: Final = "kingbus.io/template"
+_OPTION_FILE: Final = "kingbus.io/my.cnf"
 _DEFAULT_CONTAINER: Final = "kubectl.kubernetes.io/default-container"
 _MAX_PODS: Final = 64  # a tenant chooses the StatefulSet, and all clusters share the operator
 
@@ -51,7 +52,12 @@ def server_set_view(statefulset: Json, pod_bodies: list[Json], now: datetime) ->
         pods=tuple(sorted(pods, key=lambda pod: pod.ordinal)),
         missing_pods=tuple(f"{name}-{ordinal}" for ordinal in wanted if ordinal not in present),
         template_digest=None if digest is None else str(digest),
+        option_file=_option_file(dig(statefulset, "spec", "template")),
     )
+
+
+def _option_file(pod: object) -> str:
+    return str(dig(pod, "metadata", "annotations", _OPTION_FILE) or "")
 
 
 def _pod_view(body: Json, update_revision: object, wanted: range, now: datetime) -> ServerSetPodView:
@@ -73,6 +79,7 @@ def _pod_view(body: Json, update_revision: object, wanted: range, now: datetime)
         started=dig(server, "started") is True,
         stuck=stuck or (None if crashing is None else f"its container {crashing} keeps crashing"),
         crashing_container=crashing,
+        option_file=_option_file(body),
     )
 
 

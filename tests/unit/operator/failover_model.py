@@ -47,7 +47,7 @@ class FailoverCluster:
     def observed(self):
         reported, seen = node_view(self.report, {}), self.world.observed()
         names = "protected", "executed", "servers", "source_change", "failover_obstacle", "health", "archive", "rejoins"
-        names += "is_standby", "standby", "takeover"
+        names += "is_standby", "standby", "takeover", "accepted_differences"
         fields = {name: getattr(reported, name) for name in names}
         pods = [replace(pod, node=pod.node and replace(pod.node, **fields)) for pod in seen.pods]
         return replace(seen, pods=pods, problems=self.problems, server_set=self.server_set)

@@ -6,11 +6,13 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+import yaml
 from unit.operator.failover_model import FailoverCluster, server
 from unit.operator.model import disruptive, spec
 from unit.operator.statuses import condition
 
-from kingbus_operator.planning.actions import RestartPod
+from kingbus_operator.planning.actions import Apply, RestartPod
+from kingbus_operator.planning.changed_options import variables_to_accept
 from kingbus_operator.planning.observed import SourceServiceView
 from kingbus_operator.shell.server_set import read_server_set, server_set_view
 from kingbus_operator.shell.source_services import list_selected_pods
@@ -46,11 +48,12 @@ class Database(FailoverCluster):
             self.set_pod(number, "old")
         self.report["servers"] = [server(address(n), "source" if n == source else "candidate") for n in range(3)]
 
-    def name_statefulset(self, digest):
+    def name_statefulset(self, digest, **settings):
         failover = {
             "mode": "Automatic",
             "candidates": [{"host": "db-1.db"}, {"host": "db-2.db"}],
             "rollingUpdate": {"statefulSet": "db", "templateDigest": digest},
+            **settings,
         }
         source = {"endpoints": [{"host": "db-0.db"}], "credentialsSecretRef": {"name": "s"}, "failover": failover}
         self.world.change(source=spec(source=source).source)
@@ -74,6 +77,22 @@ class Database(FailoverCluster):
 
     def reported(self, number, **fields):
         self.report["servers"][number] |= fields
+
+    def change_options(self, old, new):
+        """Give the template the options `new`, and each pod those of its revision."""
+
+        def annotations(text):
+            return {"kingbus.io/my.cnf": f"[mysqld]\n{text}"}
+
+        self.statefulset["spec"]["template"] = {"metadata": {"annotations": annotations(new)}}
+        for pod in self.pods.values():
+            is_updated = pod["metadata"]["labels"]["controller-revision-hash"] == "new"
+            pod["metadata"]["annotations"] = annotations(new if is_updated else old)
+
+    def next_failover_settings(self):
+        """Return source.failover of the nodes' file that the operator writes next, or None if it writes none."""
+        written = [one.manifest for one in self.plan().actions if isinstance(one, Apply) and one.kind == "ConfigMap"]
+        return yaml.safe_load(written[0]["data"]["kingbus.yaml"])["source"]["failover"] if written else None
 
     def observed(self):
         if hasattr(self, "pods"):
@@ -148,6 +167,65 @@ def test_update_waits_for_a_ready_server_that_cannot_be_promoted(database, repor
 def test_replica_that_cannot_replace_the_source_goes_before_one_that_can(database, report):
     database.reported(0, **report)
     assert database.restarted() == 0
+
+
+def test_server_that_the_leader_refuses_stops_the_update_and_is_reported_with_the_cause(database):
+    database.reported(1, obstacle="app@% cannot log in")
+    for seconds, reason in (30, "UpdatingServers"), (60, "ServerNotPromotable"):
+        database.set_pod(1, "new", seconds=seconds)
+        assert (database.restarted(), database.rollout()) == (None, [("Reconciling", reason)])
+        assert "app@%" in condition(database.stored, "Reconciling")["message"]
+    assert condition(database.stored, "Degraded")["status"] == "True"
+
+
+def test_first_comparison_is_progress_until_it_fails(database):
+    def conditions():
+        return database.rollout(), condition(database.stored, "Degraded")["status"]
+
+    database.set_pod(1, "new", seconds=600)
+    database.reported(1, obstacle="was never compared", comparing=True)
+    assert (database.restarted(), *conditions()) == (None, [("Reconciling", "Comparing")], "False")
+    database.reported(1, comparison_error="shop.orders is locked")
+    assert conditions() == ([("Reconciling", "ComparisonFailed")], "True")
+    assert "shop.orders is locked" in condition(database.stored, "Degraded")["message"]
+    database.reported(1, obstacle="", comparison_error="")  # as after an upgrade of Kingbus
+    assert (database.restarted(), *conditions()) == (0, [("Reconciling", "UpdatingServers")], "False")
+
+
+def test_settings_of_the_comparison_reach_the_nodes_only_if_set_and_restart_none(database):
+    database.name_statefulset(None, acceptDifferences=[])
+    assert database.next_failover_settings() is None
+    pods = [pod.uid for pod in database.world.observed().pods]
+    database.name_statefulset(None, acceptDifferences=["sql_mode"], compareEvery="1d")
+    assert (
+        database.next_failover_settings().items() >= {"accept_differences": ["sql_mode"], "compare_every": "1d"}.items()
+    )
+    database.world.settle()
+    assert [pod.uid for pod in database.world.observed().pods] == pods
+
+
+def test_changed_options_are_accepted_until_all_servers_have_them(database):
+    options = "sql_mode = ''\nmax_connections = 9", "default-time-zone = +02:00\nmax_connections=9"
+    database.change_options(*options)
+    assert database.next_failover_settings()["accept_differences"] == ["sql_mode", "time_zone"]
+    for number in range(3):
+        database.set_pod(number, "new")
+    database.change_options(*options)
+    assert database.next_failover_settings() is None
+
+
+def test_not_even_a_broken_server_gets_a_new_option_before_the_leader_accepts_it(database):
+    database.set_pod(1, "old", CRASHING)
+    database.change_options("", "sql_mode = ANSI")
+    assert database.restarted() is None
+    database.report["accepted_differences"] = ["sql_mode"]
+    assert database.restarted() == 1
+
+
+def test_standby_accepts_no_changed_option(database):
+    database.report["is_standby"] = True
+    database.change_options("", "sql_mode = ANSI")
+    assert variables_to_accept(database.world.wanted.cluster, database.observed()) == []
 
 
 def test_read_replica_counts_once_it_takes_reads(database):

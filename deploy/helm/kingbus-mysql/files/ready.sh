@@ -15,6 +15,10 @@ if [ "$certificate" != "$(cat "$loaded" 2>/dev/null)" ] && sql -e 'ALTER INSTANC
     echo "$certificate" >"$loaded"
 fi
 
+# start.sh compares the next option file with this record, which a server that an earlier chart has started lacks.
+record=/var/lib/mysql/last-start.cnf
+[ -e $record ] || { cat /etc/mysql/conf.d/my.cnf >$record.new && mv $record.new $record; } || true
+
 # prepare.sh installs the plugin, and sets a server_id of at least 1000.
 state=$(sql --skip-column-names -e "SELECT CASE
     WHEN @@server_id < 1000 AND NOT EXISTS (

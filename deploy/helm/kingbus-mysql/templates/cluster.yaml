@@ -17,6 +17,12 @@ source:
     {{- end }}
     rejoin: Rewind
     purgeBinlogs: {{ div (include "mysql.mebibytes" .Values.storage.size) 10 | max 1 }}Mi  # a tenth of the volume
+    {{- with .Values.compareEvery }}
+    compareEvery: {{ quote . }}
+    {{- end }}
+    {{- with .Values.acceptDifferences }}
+    acceptDifferences: {{ toJson . }}
+    {{- end }}
     rollingUpdate:
       statefulSet: {{ include "mysql.name" . | quote }}
       templateDigest: {{ include "mysql.templateDigest" . | quote }}

@@ -503,6 +503,22 @@ spec:
                         type: string
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         maxLength: 24
+                      compareEvery:
+                        description: 'How often the leader compares the rows of each candidate with the source''s. Default:
+                          7d.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                      acceptDifferences:
+                        description: The names of the settings and objects in which a server may differ from the source, and
+                          still replace it. The leader does not give these settings the source's values. Changes restart no
+                          pod.
+                        type: array
+                        maxItems: 200
+                        items:
+                          type: string
+                          minLength: 1
+                          maxLength: 400
                       autoFill:
                         description: Fill each listed server that is empty, and make it a replica. A server that has data
                           is never changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.
@@ -644,6 +660,9 @@ spec:
                     - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
                       message: source.failover.maxReadLag must be at least 1s
                       fieldPath: .maxReadLag
+                    - rule: '!has(self.compareEvery) || self.compareEvery.matches(''[1-9]'')'
+                      message: source.failover.compareEvery must be at least 1s
+                      fieldPath: .compareEvery
                     - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || (has(self.readReplicas)
                         ? has(oldSelf.readReplicas) && self.readReplicas == oldSelf.readReplicas : !has(oldSelf.readReplicas))'
                       message: 'this would undo `kubectl kingbus candidates`: copy source.failover from `kubectl get blc -o
