@@ -94,15 +94,15 @@ class Buildah:
         """Return whether an image is in the storage."""
         return any(name in (image.get("names") or []) for image in json.loads(self.run("images", "--json") or "[]"))
 
-    def base(self, python: str = conda_python.VERSION) -> str:
-        """Return the name of the base image, a minimal Debian with that Python. Build it if it is missing."""
-        name = f"localhost/kingbus-base:{_BASE_SUITE}-python-{python}"
+    def base(self) -> str:
+        """Return the name of the base image, a minimal Debian with Python. Build it if it is missing."""
+        name = f"localhost/kingbus-base:{_BASE_SUITE}-python-{conda_python.VERSION}"
         with locked(self._storage.with_suffix(".lock")):  # two builds would share a directory
             if not self.has(name):
-                self._build_base(name, python)
+                self._build_base(name)
         return name
 
-    def _build_base(self, name: str, python: str) -> None:
+    def _build_base(self, name: str) -> None:
         directory = self._storage / "base"
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
@@ -115,7 +115,7 @@ class Buildah:
         environment = {**os.environ, "DEBOOTSTRAP_DIR": str(self._tools / "usr/share/debootstrap")}
         _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
-        conda_python.add_to_image(directory, python)
+        conda_python.add_to_image(directory)
         leftovers = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
         leftovers += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
         for leftover in (file for pattern in leftovers for file in directory.glob(pattern)):

@@ -7,7 +7,7 @@ from support import outputs
 from support.manual.documents import blocks
 from support.object_stores.object_store import ObjectStore
 
-from e2e.helpers import Sandbox, environment, items
+from e2e.helpers import Sandbox, environment, items, pull_policy
 from e2e.restore_pods import MYSQL_IMAGE
 from e2e.shop import Application, Shop
 from kingbus_operator.planning.observed import dig
@@ -28,7 +28,10 @@ class Database(Shop):
         stage.secret("bucket", credentials=Path(str(store.settings()["credentials_file"])).read_text())
         self.values = {
             "image": image_values(MYSQL_IMAGE),
-            "kingbus": {"image": image_values(image), "spec": {"storage": {"size": "1Gi"}}},
+            "kingbus": {
+                "image": image_values(image),
+                "spec": {"storage": {"size": "1Gi"}, "imagePullPolicy": pull_policy(image)},
+            },
             "storage": {"size": "1Gi"},
             "resources": {"requests": {"cpu": "100m", "memory": "512Mi"}},
             "myCnf": "innodb_buffer_pool_size = 128M",
@@ -78,6 +81,13 @@ class Database(Shop):
         self.wait_protected(pod)
         self.wait_settled()
 
+    def variables(self, pod: str, *names: str) -> list[str]:
+        return self.sql(pod, f"SELECT {', '.join(f'@@GLOBAL.{name}' for name in names)}").split("\t")
+
+    def verify(self, pod: str) -> None:
+        """Compare a replica with the command that the status advises, which names no login."""
+        self.shell.run(f"kubectl kingbus replicas verify {pod}.shop-mysql:3306 --clear-mark")
+
     def secrets(self) -> dict[str, object]:
         generated = items("secrets", self.stage.namespace, "app.kubernetes.io/part-of=kingbus,!app.kubernetes.io/name")
         return {str(dig(one, "metadata", "name")): one["data"] for one in generated}
@@ -94,4 +104,4 @@ class Database(Shop):
 
 def image_values(image: str) -> dict[str, str]:
     repository, _, tag = image.rpartition(":")
-    return {"repository": repository, "tag": tag}
+    return {"repository": repository, "tag": tag, "pullPolicy": pull_policy(image)}

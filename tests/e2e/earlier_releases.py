@@ -1,4 +1,4 @@
-"""Earlier releases, taken from the git history, for upgrade tests."""
+"""The last release, taken from the git history, for upgrade tests."""
 
 import io
 import subprocess
@@ -14,8 +14,6 @@ from support.tools import cache_directory
 class EarlierRelease:
     commit: str
     version: str
-    python: str = "3.13.13"
-    """The Python of its image, for which its lock files have wheels."""
 
     @property
     def image(self) -> str:
@@ -35,10 +33,4 @@ class EarlierRelease:
         return directory
 
 
-FIRST = EarlierRelease("3321e335e94bec49b1a06e4ec674e5f5a75a4ffc", "0.1.0")
-FIRST_WITH_DATABASE_CHART = EarlierRelease("d28c3807d6ecc2c75f9355c3274cf21688d29820", "0.5.0")
-
-
-def available() -> dict[EarlierRelease, Path]:
-    """Return the files of each release that the history has."""
-    return {release: sources for release in (FIRST, FIRST_WITH_DATABASE_CHART) if (sources := release.sources())}
+LAST = EarlierRelease("bd762f98365018a1eb956983d85b0741dfa8e560", "0.6.0")

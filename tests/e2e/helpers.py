@@ -59,6 +59,11 @@ def kubectl(*arguments: str, text: str | None = None, timeout: float = 180.0) ->
     return result.stdout
 
 
+def pull_policy(image: str) -> str:
+    """Return the policy for an image. One that was imported into the nodes has no registry to ask."""
+    return "Never" if image.startswith("localhost/") else "IfNotPresent"
+
+
 def create_namespace(name: str) -> None:
     """Create a namespace with the labels of `STRICT_LABELS`."""
     metadata = {"name": name, "labels": STRICT_LABELS}
@@ -105,7 +110,8 @@ class Release:
         repository, _, tag = image.rpartition(":")
         result = helm.run(
             "upgrade", "--install", self.name, CHART, "--namespace", self.namespace, "--wait", "--timeout", "115s",
-            "--set", f"image.repository={repository}", "--set", f"image.tag={tag}", *self.options,
+            "--set", f"image.repository={repository}", "--set", f"image.tag={tag}",
+            "--set", f"image.pullPolicy={pull_policy(image)}", *self.options,
         )  # fmt: skip
         assert result.returncode == 0, result.stderr + "\n" + self.diagnostics()
 

@@ -11,7 +11,7 @@ from support.paths import ROOT
 from support.tools import helm
 
 from e2e.earlier_releases import EarlierRelease
-from e2e.helpers import CHART, SYSTEM_NAMESPACE, Release, kubectl
+from e2e.helpers import CHART, SYSTEM_NAMESPACE, Release, kubectl, pull_policy
 
 
 @dataclass
@@ -27,8 +27,8 @@ class OperatorUpgrade:
         for each in (self.neighbour, self.release):
             each.uninstall()
         kubectl("delete", "crd", "binlogclusters.kingbus.io")
-        repository = f"image.repository={self.image.rpartition(':')[0]}"
-        options = ("--namespace", SYSTEM_NAMESPACE, "--wait", "--timeout", "115s", "--set", repository)
+        image = f"image.repository={self.image.rpartition(':')[0]},image.pullPolicy={pull_policy(self.image)}"
+        options = ("--namespace", SYSTEM_NAMESPACE, "--wait", "--timeout", "115s", "--set", image)
         done = helm.run("install", self.release.name, sources / CHART.relative_to(ROOT), *options)
         assert done.returncode == 0, done.stderr + self.release.diagnostics()
         return sources

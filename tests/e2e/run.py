@@ -9,7 +9,7 @@ The cluster is the first of these:
 1. With E2E_USE_KUBECONFIG=1, the one in KUBECONFIG. E2E_IMAGE and E2E_IMAGE_NEXT are two names under which its nodes
    can pull the image. E2E_IMAGE_MIRROR is an optional third, which an admission policy substitutes for the first.
    E2E_IMAGE_MYSQL names the official image of MySQL 8.4, if the nodes cannot pull mysql:8.4.
-   E2E_IMAGE_EXPORTER does the same for prom/mysqld-exporter.
+   E2E_IMAGE_MYSQL_NEXT and E2E_IMAGE_EXPORTER do the same for mysql:9.7 and prom/mysqld-exporter.
    This machine must be on the nodes' network: it must reach Service addresses, and pods must reach it at
    E2E_ADDRESS. Tests that stop processes must run on the machine that hosts the nodes.
 2. If Docker responds and `kind` is installed, a kind cluster.
@@ -32,7 +32,7 @@ from scripts.release.image import NAME, ROOT, Buildah, docker_available
 from support.tools import ToolMissing
 from support.tools.fetch import fetch_all
 
-from e2e import earlier_releases
+from e2e.earlier_releases import LAST
 from e2e.local import exporter_image, mysql_image, programs
 from e2e.local.cluster import Cluster, cluster_directory
 from e2e.local.node import CONTROL_PLANE, NodeFailed
@@ -73,15 +73,12 @@ def up() -> None:
     builder = Buildah()
     builder.build()
     with tempfile.TemporaryDirectory() as scratch:
-        archives = [Path(scratch) / "kingbus.tar", Path(scratch) / "mysql.tar", Path(scratch) / "exporter.tar"]
-        builder.archive(archives[0])
-        builder.archive(archives[1], mysql_image.build(builder))
-        builder.archive(archives[2], exporter_image.build(builder))
-        for release, sources in earlier_releases.available().items():
-            if not builder.has(release.image):
-                builder.build(builder.base(release.python), sources=sources, name=release.image)
-            archives.append(Path(scratch) / f"{release.version}.tar")
-            builder.archive(archives[-1], release.image)
+        images = [NAME, mysql_image.build(builder), mysql_image.build_next(builder), exporter_image.build(builder)]
+        if sources := LAST.sources():
+            images.append(builder.build(sources=sources, name=LAST.image))
+        archives = [Path(scratch) / f"{number}.tar" for number in range(len(images))]
+        for archive, image in zip(archives, images, strict=True):
+            builder.archive(archive, image)
         cluster.up(archives, (NAME, NEXT, MIRROR))
 
 
@@ -97,8 +94,8 @@ def _kind_up() -> None:
     names = [name.removeprefix("localhost/") for name in (NAME, NEXT, MIRROR)]
     tags = [part for name in names for part in ("--tag", name)]
     subprocess.run(["docker", "build", *tags, str(ROOT)], check=True)
-    for release, sources in earlier_releases.available().items():
-        names.append(release.image.removeprefix("localhost/"))
+    if sources := LAST.sources():
+        names.append(LAST.image.removeprefix("localhost/"))
         subprocess.run(["docker", "build", "--tag", names[-1], str(sources)], check=True)
     nodes = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4"}
     roles = [{"role": role} for role in ("control-plane", "worker", "worker")]
@@ -143,6 +140,7 @@ def _local_test(arguments: Sequence[str]) -> int:
         "E2E_IMAGE_NEXT": NEXT,
         "E2E_IMAGE_MIRROR": MIRROR,
         "E2E_IMAGE_MYSQL": mysql_image.IMAGE,
+        "E2E_IMAGE_MYSQL_NEXT": mysql_image.NEXT_IMAGE,
         "E2E_IMAGE_EXPORTER": exporter_image.IMAGE,
         "E2E_ADDRESS": CONTROL_PLANE,
         "PATH": cluster.nodes[0].environment()["PATH"],

@@ -60,21 +60,25 @@ def test_imitated_rds_moves_into_the_chart_by_a_change_of_values(database: Datab
     stage = database.stage
     old, endpoint = start_service(stage.pool, "mysql-8.0", RDS, host=environment("E2E_ADDRESS"))
     old.sql("SET sql_log_bin = 0", "CALL mysql.rds_set_configuration('binlog retention hours', 168)")
-    old.sql(*SCHEMA)
+    old.sql(*SCHEMA, "SET GLOBAL time_zone = '+02:00'")
     stage.secret("old", password=ADMIN_PASSWORD)
+    database.values["myCnf"] += "\ndefault_time_zone = -05:00"  # which is no reason to differ from the old source
 
     with Ledger(old.port, "app", clients=4, pause=0.1) as before:
         install_standby(database, port=endpoint.port, username=ADMIN_USER, tlsMode="Disabled")
         reader = start_reader(database, imitates=RDS)
         old.sql(*HEARTBEAT)
         assert_is_standby(database, old, reader)
+        database.verify(SERVERS[1])
         old.sql("SET GLOBAL read_only = ON")
         standby = database.values["standby"]
         database.start_helm("upgrade", program=helm.ensure_4(), standby=standby | {"takeOver": True})
         stage.wait(lambda: stage.condition("Standby")["reason"] == "TakenOver", "the takeover")
         database.values["standby"] = standby
 
+    assert database.sql(routed_pod(database), "SELECT FROM_UNIXTIME(86400)") == "1970-01-02 02:00:00"
     assert_has_moved(database, old, reader, before)
+    assert [database.variables(pod, "time_zone") for pod in SERVERS] == [["+02:00"]] * 2
 
 
 def install_standby(database: Database, **values: object) -> None:

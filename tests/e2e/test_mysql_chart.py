@@ -1,6 +1,8 @@
-"""The chart kingbus-mysql under a writer: upgrades from its first release, routine changes, and a reinstallation."""
+"""The chart kingbus-mysql under a writer: upgrades from the last release, routine changes, and a reinstallation."""
 
 import base64
+import json
+import os
 from collections.abc import Callable
 from contextlib import closing, suppress
 
@@ -19,12 +21,14 @@ SERVERS = [f"shop-mysql-{number}" for number in range(3)]
 REPLICA, SOURCE = SERVERS[:2]
 """The roles before each upgrade. Kubernetes itself would stop this source first."""
 WAIT = "--wait", "--timeout=10m"
+_OPTIONS = "sql_mode = NO_ZERO_DATE", "default-time-zone = +03:00", "innodb_ft_min_token_size = 2"
+_VARIABLES = "sql_mode", "time_zone", "innodb_ft_min_token_size"
 _UPTIME = "SHOW GLOBAL STATUS LIKE 'Uptime'"
 
 
 @pytest.mark.timeout(3000)
 def test_chart_keeps_every_commit(operator_upgrade: OperatorUpgrade, database: Database, image: str, capsys) -> None:
-    earlier = earlier_releases.FIRST_WITH_DATABASE_CHART
+    earlier = earlier_releases.LAST
     kingbus = database.values["kingbus"]
     earlier_image = image_values(image) | {"tag": earlier.version}
     database.helm(
@@ -43,7 +47,8 @@ def test_chart_keeps_every_commit(operator_upgrade: OperatorUpgrade, database: D
             lambda: database.stage.images() <= {image, environment("E2E_IMAGE_MIRROR")}, "the nodes' update"
         )
         database.values["kingbus"] = kingbus
-        for upgrade in (upgrade_chart, upgrade_with_wrong_option, upgrade_with_lagging_replica):
+        upgrade_chart(database)
+        for upgrade in (upgrade_with_new_options, upgrade_with_wrong_option, upgrade_with_lagging_replica):
             pause = with_one_switchover(database, upgrade)
             with capsys.disabled():
                 print(f"\n{upgrade.__name__}: writes paused for at most {pause:.1f} s")
@@ -59,6 +64,7 @@ def test_chart_keeps_every_commit(operator_upgrade: OperatorUpgrade, database: D
         assert database.is_updated()
         database.wait_settled()
         database.assert_no_commit_is_lost()
+        upgrade_to_mysql_9_7(database)
 
     assert database.secrets() == secrets
     database.stage.wait(lambda: len({tuple(database.data(pod)) for pod in SERVERS}) == 1, "equal rows and GTIDs")
@@ -95,12 +101,32 @@ def with_one_switchover(database: Database, upgrade: Callable[[Database], None])
 
 
 def upgrade_chart(database: Database) -> None:
-    database.start_helm("upgrade", *WAIT)
+    """The new chart restarts no pod, and the accounts of the old one let the leader prove the candidate."""
+    database.wait_settled()
+    pods = database.stage.restarts(), [database.uid(pod) for pod in (REPLICA, SOURCE)]
+    database.helm("upgrade", *WAIT)
+    assert (database.stage.restarts(), [database.uid(pod) for pod in (REPLICA, SOURCE)]) == pods
+
+    def is_proved() -> bool:
+        return any(one["proved"] for one in json.loads(database.shell.run("kubectl kingbus status -ojson"))["servers"])
+
+    database.stage.wait(is_proved, "the first comparison")
+
+
+def upgrade_with_new_options(database: Database) -> None:
+    """They replace values that are persisted on both servers."""
+    database.sql(SOURCE, "SET PERSIST time_zone = '+02:00', sql_mode = 'NO_ENGINE_SUBSTITUTION'")
+    carried = ["NO_ENGINE_SUBSTITUTION", "+02:00", "3"]
+    database.stage.wait(lambda: database.variables(REPLICA, *_VARIABLES) == carried, "the source's settings")
+    database.start_helm("upgrade", *WAIT, myCnf="\n".join([database.values["myCnf"], *_OPTIONS]))
     assert database.is_updated(), "Helm 3 has waited"
+    database.wait_settled()
+    assert [database.variables(pod, *_VARIABLES) for pod in (REPLICA, SOURCE)] == [["NO_ZERO_DATE", "+03:00", "2"]] * 2
 
 
 def upgrade_with_wrong_option(database: Database) -> None:
-    source, my_cnf = database.uid(SOURCE), database.values["myCnf"]
+    """This upgrade also removes the options of the one before."""
+    source, my_cnf = database.uid(SOURCE), database.values["myCnf"].partition("\n")[0]
     with pytest.raises(AssertionError, match="the update has stopped"):
         database.start_helm("upgrade", *WAIT, program=helm.ensure_4(), myCnf=f"{my_cnf}\nmax_conections = 321")
     assert database.stage.condition("Stalled")["reason"] == "ServerUpdateFailed"
@@ -109,8 +135,9 @@ def upgrade_with_wrong_option(database: Database) -> None:
 
     database.start_helm("upgrade", *WAIT, program=helm.ensure_4(), myCnf=f"{my_cnf}\nmax_connections = 321")
     assert database.is_updated(), "Helm 4 has waited"
-    settings = "SELECT @@max_connections, @@replica_parallel_workers"
-    assert [database.sql(pod, settings).split() for pod in (REPLICA, SOURCE)] == [["321", "32"]] * 2
+    names = "max_connections", "time_zone", "innodb_ft_min_token_size"
+    assert [database.variables(pod, *names) for pod in (REPLICA, SOURCE)] == [["321", "SYSTEM", "3"]] * 2
+    assert database.variables(SOURCE, "replica_parallel_workers") == ["32"]
 
 
 def upgrade_with_lagging_replica(database: Database) -> None:
@@ -157,6 +184,7 @@ def scrape(database: Database, pod: str) -> str:
 def use_plugin_without_a_login(database: Database) -> None:
     assert "Logging in as root" in database.shell.run("kubectl kingbus passwords rotate --all --dry-run 2>&1")
     assert "shutdown hook" not in database.shell.run("kubectl kingbus source primary 2>&1")
+    database.verify(SOURCE)  # a replica since the last upgrade
 
 
 def stop_replica(database: Database) -> None:
@@ -203,3 +231,26 @@ def roll_back_removal_of_source(database: Database) -> None:
     database.values["replicas"] = 3
     database.wait_settled()
     database.assert_no_commit_is_lost()
+
+
+def upgrade_to_mysql_9_7(database: Database) -> None:
+    """That release has no mysql_native_password, so the update stops until no account needs it."""
+    source = database.source()
+    before = database.uid(source), database.stage.status().get("lastSourceChange")
+    database.sql(source, "CREATE USER legacy IDENTIFIED WITH mysql_native_password BY 'old'")
+    database.start_helm("upgrade", image=image_values(os.environ.get("E2E_IMAGE_MYSQL_NEXT", "mysql:9.7")))
+    database.stage.wait(
+        lambda: "legacy" in str(database.stage.condition("Reconciling")["message"]), "the account's name"
+    )
+    database.stage.wait(lambda: database.stage.condition("Degraded")["reason"] == "ServerNotPromotable", "Degraded")
+    assert "legacy" in str(database.stage.condition("Degraded")["message"])
+    database.application.wait_writing()
+    assert (database.uid(source), database.stage.status().get("lastSourceChange")) == before
+    assert sorted(database.variables(pod, "version")[0][:3] for pod in SERVERS) == ["8.4", "8.4", "9.7"]
+
+    database.sql(source, "ALTER USER legacy IDENTIFIED WITH caching_sha2_password BY 'old'")
+    database.wait_settled()
+    database.assert_no_commit_is_lost()
+    assert {database.variables(pod, "version")[0][:3] for pod in SERVERS} == {"9.7"}
+    login = {"user": "legacy", "password": "old", "ssl_ca": str(database.directory / "ca.crt")}
+    pymysql.connect(host=f"shop-source.{database.stage.namespace}.svc", **login).close()

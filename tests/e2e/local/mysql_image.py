@@ -12,6 +12,7 @@ from scripts.release.image import Buildah
 from kingbus_node.demo.servers import releases
 
 IMAGE = "localhost/kingbus-e2e-mysql:8.4"
+NEXT_IMAGE = "localhost/kingbus-e2e-mysql:9.7"
 ENTRYPOINT = Path(__file__).with_name("mysql_entrypoint.sh")
 
 _PROGRAMS = "mysqld", "mysql", "mysqladmin", "mysqldump", "mysql_tzinfo_to_sql"
@@ -31,6 +32,13 @@ innodb-use-native-aio = OFF
 socket = /var/run/mysqld/mysqld.sock
 
 !includedir /etc/mysql/conf.d/
+"""
+_NEXT_SERVER = """#!/bin/sh
+# Debian's build needs a newer C library than the image has, so it runs with its own loader.
+usr=/opt/mysql-9.7
+libraries=$(echo $usr/lib/*-linux-gnu)
+exec "$libraries"/ld-linux*.so.* --argv0 mysqld --library-path "$libraries" $usr/sbin/mysqld "$@" \\
+    --basedir=$usr --plugin-dir=$usr/lib/mysql/plugin --lc-messages-dir=$usr/share/mysql
 """
 DIRECTORIES = {
     "/var/lib/mysql": ("999:999", "1777"),
@@ -68,3 +76,19 @@ def build(builder: Buildah, name: str = IMAGE) -> str:
     finally:
         builder.run("rm", container)
     return name
+
+
+def build_next(builder: Buildah) -> str:
+    """Build the image of MySQL 9.7 and return its name. It is `IMAGE` with another server, and the same clients."""
+    usr = releases.ensure("mysql-9.7", print).directory / "root/usr"
+    container = builder.run("from", "--pull-never", *builder.policy(), IMAGE)
+    try:
+        for part in ("sbin", "lib", "share/mysql"):
+            builder.run("add", "--quiet", container, str(usr / part), f"/opt/mysql-9.7/{part}")
+        with tempfile.TemporaryDirectory() as scratch:
+            (server := Path(scratch, "mysqld")).write_text(_NEXT_SERVER)
+            builder.run("add", "--quiet", "--chmod=755", container, str(server), "/opt/mysql/bin/mysqld")
+        builder.run("commit", "--quiet", *builder.policy(), container, NEXT_IMAGE)
+    finally:
+        builder.run("rm", container)
+    return NEXT_IMAGE

@@ -24,13 +24,13 @@ def ensure() -> Path:
     return from_conda("python", VERSION, as_of=_AS_OF) / "python"
 
 
-def add_to_image(root: Path, version: str = VERSION) -> None:
+def add_to_image(root: Path) -> None:
     """Add Python to the root file system of a Debian, whose own Python is too old for Kingbus. Raises ToolMissing."""
     target = root / _IN_IMAGES.relative_to("/")
     try:
-        conda.unpack([f"python =={version}"], target, lambda _text: None, as_of=_AS_OF, used_at=_IN_IMAGES)
+        conda.unpack([f"python =={VERSION}"], target, lambda _text: None, as_of=_AS_OF, used_at=_IN_IMAGES)
     except PackageError as error:
-        raise ToolMissing(f"could not fetch Python {version}: {error}") from error
+        raise ToolMissing(f"could not fetch Python {VERSION}: {error}") from error
     for name in ("python", "python3"):
         (root / "usr/local/bin" / name).symlink_to(_IN_IMAGES / "bin/python3")
     # Trust the system's authorities, as a distribution's Python does.
