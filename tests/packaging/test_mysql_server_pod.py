@@ -138,14 +138,8 @@ def test_changed_option_replaces_a_persisted_value_and_an_unchanged_one_does_not
         ("default-time-zone = +02:00", "ansi", "time_zone sql_mode transaction_isolation"),
         ("", "skip-autocommit  # why", "autocommit skip_autocommit"),
         ("", "[mysqldump]\nquick\n[mysqld-8.4]\nmax_join_size = 9", "max_join_size sql_big_selects"),
-        (
-            "collation_server = utf8mb4_bin",
-            "",
-            (
-                "character_set_server character_set_database character_set_client character_set_connection "
-                "character_set_results collation_server collation_database collation_connection"
-            ),
-        ),
+        ("collation_server = utf8mb4_bin", "", "character_set_server collation_server"),
+        ("", "loose-validate_password.length = 12", "validate_password.length"),
     ],
 )
 def test_server_and_operator_agree_on_the_changed_variables(tmp_path, old: str, new: str, expected: str) -> None:

@@ -14,10 +14,7 @@ from kingbus_operator.api.types import Cluster
 from kingbus_operator.planning.observed import Observed, ServerSetView
 from kingbus_operator.planning.standby import is_standby
 
-_CHARACTER_SETS: Final = (
-    *("character_set_server", "character_set_database", "character_set_client", "character_set_connection"),
-    *("character_set_results", "collation_server", "collation_database", "collation_connection"),
-)
+_CHARACTER_SETS: Final = "character_set_server", "collation_server"
 _VARIABLES: Final = {
     "default_time_zone": ("time_zone",),
     "character_set_server": _CHARACTER_SETS,
@@ -26,8 +23,10 @@ _VARIABLES: Final = {
     "max_join_size": ("max_join_size", "sql_big_selects"),
 }
 """The variables of the options that set others than their namesake. The chart's changed-variables.sh has them too."""
+_OF_LOGINS: Final = frozenset(("mysql_native_password", "skip_name_resolve"))
+"""These differences exist only if accounts would be locked out, which a line of the file does not say."""
 _SERVER_SECTION: Final = re.compile(r"\[\s*(mysqld(-[\d.]+)?|server)\s*\]", re.IGNORECASE)
-_OPTION: Final = re.compile(r"([-\w]{1,64})\s*(?:=\s*(.*)|#.*)?", re.ASCII)
+_OPTION: Final = re.compile(r"([-.\w]{1,64})\s*(?:=\s*(.*)|#.*)?", re.ASCII)
 _PREFIXES: Final = re.compile(r"^((loose|skip|disable|enable)_)+")
 _MAX_LINES: Final = 1000  # a tenant writes the file, and all clusters share the operator
 
@@ -51,7 +50,7 @@ def variables_to_accept(cluster: Cluster, observed: Observed) -> list[str]:
 
 def _changed_by_update(found: ServerSetView) -> list[str]:
     outdated = {pod.option_file for pod in found.pods} - {found.option_file}
-    return sorted({name for text in outdated for name in changed_variables(text, found.option_file)})
+    return sorted({name for text in outdated for name in changed_variables(text, found.option_file)} - _OF_LOGINS)
 
 
 def changed_variables(old: str, new: str) -> set[str]:

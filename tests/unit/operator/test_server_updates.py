@@ -222,6 +222,11 @@ def test_not_even_a_broken_server_gets_a_new_option_before_the_leader_accepts_it
     assert database.restarted() == 1
 
 
+def test_changed_option_does_not_accept_that_accounts_are_locked_out(database):
+    database.change_options("mysql_native_password = ON", "sql_mode = ANSI")
+    assert variables_to_accept(database.world.wanted.cluster, database.observed()) == ["sql_mode"]
+
+
 def test_standby_accepts_no_changed_option(database):
     database.report["is_standby"] = True
     database.change_options("", "sql_mode = ANSI")

@@ -1,5 +1,5 @@
 # Prints the variables whose options were added, changed or removed between the option files $1 and $2.
-# The operator accepts the same ones during an update: see kingbus_operator.planning.changed_options.
+# The operator finds the same ones during an update: see kingbus_operator.planning.changed_options.
 set -euo pipefail
 export LC_ALL=C
 
@@ -12,7 +12,7 @@ server_options() {
             is_for_server=yes
         elif [[ $line == \[* ]]; then
             is_for_server=
-        elif [[ $is_for_server && $line =~ ^([-_[:alnum:]]+)[[:space:]]*(=[[:space:]]*(.*)|#.*)?$ ]]; then
+        elif [[ $is_for_server && $line =~ ^([-_.[:alnum:]]+)[[:space:]]*(=[[:space:]]*(.*)|#.*)?$ ]]; then
             name=${BASH_REMATCH[1],,}
             name=${name//-/_}
             values[${name#loose_}]=${BASH_REMATCH[3]}
@@ -27,9 +27,7 @@ server_options() {
     while read -r option; do
         case $option in
         default_time_zone) echo time_zone ;;
-        character_set_server | collation_server)
-            printf '%s\n' character_set_{server,database,client,connection,results} collation_{server,database,connection}
-            ;;
+        character_set_server | collation_server) printf '%s\n' character_set_server collation_server ;;
         ansi) printf '%s\n' sql_mode transaction_isolation ;;
         max_join_size) printf '%s\n' max_join_size sql_big_selects ;;
         *) echo "$option" ;;
