@@ -6,6 +6,7 @@
 `facts`         one reader for each fact about a server
 `comparison`    a server's transactions against the log's; pure
 `fingerprints`  the checksums and digests that prove a copy right
+`behaviour`     the settings and objects that make a copy answer as the source does
 `executor`      sends changes, or in a dry run records them
 `managed`       the nodes' admin session on the source and its candidates: polling, fencing and promotion
 `dba`           a command's session with the DBA's account

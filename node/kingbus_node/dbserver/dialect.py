@@ -338,7 +338,16 @@ class Dialect:
         """Whether it has CHECK constraints, and applies a row event that violates one."""
         return self._mariadb_since(10, 3, 10)
 
+    @property
+    def removed_plugins(self) -> tuple[str, ...]:
+        """The plugins that earlier releases have built in, and that it cannot turn on."""
+        return ("mysql_native_password",) if self._mysql_since(9) else ()
+
     # Variables
+
+    @property
+    def isolation_variable(self) -> str:
+        return "transaction_isolation" if self._mysql_since(5, 7, 20) or self._mariadb_since(11, 1) else "tx_isolation"
 
     @property
     def identity_variable(self) -> str:
@@ -504,6 +513,12 @@ class Dialect:
     def brief_query_prefix(self) -> str:
         """The SQL in front of a query that must not wait long for a lock."""
         return "SET STATEMENT max_statement_time = 0.5 FOR " if self.is_mariadb else ""
+
+    def brief_select(self, rest: str) -> str:
+        """Return a SELECT that soon fails if a load or a waiting commit has locked its table."""
+        if self.is_mariadb:
+            return f"{self.brief_query_prefix}SELECT {rest}"
+        return f"SELECT /*+ MAX_EXECUTION_TIME(500) */ {rest}"
 
     @property
     def all_channels(self) -> str:

@@ -26,6 +26,12 @@ FENCED_SQL: Final = (
 UNFENCED_SQL: Final = f"REGEXP_REPLACE({_BYTES}, {quote(f'(?-imxU){_FENCES}')}, '')"  # whatever default_regex_flags is
 
 
+def behind_fence_sql(statements: str) -> str:
+    """Return an expression for the value with other statements of the DBA, and with the fence if it has one now."""
+    fence = f"REGEXP_REPLACE(REGEXP_SUBSTR({_BYTES}, {quote(f'(?-imxU){_FENCES}')}), '(?-imxU); ?$', '')"
+    return f"CONCAT_WS('{_SEPARATOR}', NULLIF({fence}, ''), NULLIF(CAST({quote(statements)} AS BINARY), ''))"
+
+
 def is_fenced(init_connect: str) -> bool:
     return init_connect.startswith(_SIGNAL)
 

@@ -22,6 +22,8 @@ ANY_PROVIDER_TABLE: Final = (
 _ACCOUNT: Final = re.compile(
     r"rds(admin|repladmin\w*|proxyadmin|_superuser_role)|AWS_\w+_ACCESS|azure_superuser|cloudsql\w+"
 )
+PROVIDER_ACCOUNT_REGEXP: Final = f"^({_ACCOUNT.pattern})$".replace(r"\w", "[A-Za-z0-9_]")
+"""The names of those accounts, for REGEXP in any release."""
 
 
 def is_provider_object(database: str, name: str) -> bool:

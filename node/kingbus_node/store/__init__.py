@@ -14,6 +14,7 @@ When the format changes, old logs must always remain readable.
 `scrub`             verifies the whole log periodically
 `repair`            replaces corrupt entries with a peer's, for `cluster.repair`
 `shared_runs`       lets cursors that are catching up share the entries that one has verified
+`behaviour`         the source's settings and objects that a copy must share, as the log and backups store them
 `source_variables`  the source's system variables, as the log stores them
 
 Tests: ``tests/unit/store/``, and for the logs of earlier releases ``tests/compatibility/``.

@@ -52,7 +52,7 @@ def is_in_effect(server: Queries, user: str, host: str) -> bool:
 def is_own_account_stored(server: Queries) -> bool:
     """Return whether MySQL's grant tables have the session's account. It needs no privilege. Raises ServerError."""
     own = "information_schema.USER_ATTRIBUTES WHERE CONCAT(User, '@', Host) = CURRENT_USER()"
-    return server.required_value(_brief_select(server, f"COUNT(*) FROM {own}")) != "0"
+    return server.required_value(server.dialect.brief_select(f"COUNT(*) FROM {own}")) != "0"
 
 
 def read_unstored_accounts(server: Queries) -> list[str]:
@@ -71,7 +71,7 @@ def _read_privileges(server: Queries, user: str) -> tuple[dict[str, set[str]], d
         f"GRANTEE, PRIVILEGE_TYPE FROM information_schema.USER_PRIVILEGES WHERE INSTR(GRANTEE, {prefix}) = 1",
         *([f"{_GRANTEE}, PRIV FROM mysql.global_grants {where}"] if has_dynamic else []),
     ]
-    static, effective, *dynamic = server.query_all(*(_brief_select(server, query) for query in queries))
+    static, effective, *dynamic = server.query_all(*(server.dialect.brief_select(query) for query in queries))
     stored: dict[str, set[str]] = defaultdict(set)
     for grantee, *flags in static:
         stored[str(grantee)] = {name for name, flag in zip(_COLUMNS, flags, strict=True) if flag == "Y"}
@@ -83,13 +83,6 @@ def _read_privileges(server: Queries, user: str) -> tuple[dict[str, set[str]], d
         if privilege in _COLUMNS or is_dynamic:
             in_effect[str(grantee)].add(str(privilege))
     return in_effect, stored
-
-
-def _brief_select(server: Queries, rest: str) -> str:
-    """Return a SELECT that soon fails if a load or a waiting commit has locked its table."""
-    if server.dialect.is_mariadb:
-        return f"{server.dialect.brief_query_prefix}SELECT {rest}"
-    return f"SELECT /*+ MAX_EXECUTION_TIME(500) */ {rest}"
 
 
 @functools.lru_cache(maxsize=64)  # some hashes take thousands of rounds, and the leader asks every few seconds

@@ -8,7 +8,7 @@ from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.queries import Queries
 
 ER_UNKNOWN_SYSTEM_VARIABLE: Final = 1193
-_SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
+SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
 
 
 class Variables(Mapping[str, str]):
@@ -40,7 +40,7 @@ class Variables(Mapping[str, str]):
 def read_variables(server: Queries, names: Iterable[str] | None = None) -> Variables:
     """Return those of the global variables `names` that the server has, or all."""
     shown = _show_global(server, "VARIABLES", names)
-    long = [name for name, value in shown.items() if len(value) >= _SHOWN_LENGTH and name.startswith("init_")]
+    long = [name for name, value in shown.items() if len(value) >= SHOWN_LENGTH and name.startswith("init_")]
     return shown.updated({name: server.required_value(f"SELECT @@GLOBAL.{name}") for name in long})
 
 
