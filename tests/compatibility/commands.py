@@ -13,15 +13,7 @@ from support import audit_lines
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import (
-    BEFORE_BACKUPS,
-    BEFORE_DOUBTS,
-    BEFORE_UNDO,
-    FIRST,
-    WITH_TUNING,
-    Version,
-    VersionedNode,
-)
+from compatibility.versions import VersionedNode
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -97,10 +89,7 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
     mixed.workload = mixed.workload.at(target)
     assert (promoted["former"], promoted["to"]) == (_address(former), _address(target))
     assert call(leader, "GET", "/v1/source/primary")["server"] == _address(target)
-    if _audits(mixed, leader):
-        last = call(leader, "GET", "/v1/source/primary")["last_promotion"]
-        requester = "127.0.0.1" if _audits(mixed, follower) else f"a client of {follower.name}"
-        assert requester in last["requested_by"]
+    assert "127.0.0.1" in call(leader, "GET", "/v1/source/primary")["last_promotion"]["requested_by"]
 
     former.sql("STOP REPLICA")  # a switchover rejoins the former source by itself
     call(follower, "POST", "/v1/source/readmit", {"server": _address(former)})
@@ -109,84 +98,54 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
 
 
 @_forwards("order/check_rejoin", "order/attach")
-def rewind_needs_a_leader_that_has_it(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
-    # An older node must refuse, and not take the request for a plain rejoin.
+def check_rejoin_and_attach(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     server = {"server": _address(mixed.replica)}
-    ((uuid, server_id),) = mixed.replica.sql("SELECT @@server_uuid, @@server_id")
-    identified = server | {"identity": f"uuid:{text(uuid)}", "server_id": int(server_id)}
-    check = follower.request("POST", "/v1/source/rejoin/check", identified)
-    attach = follower.request("POST", "/v1/source/readmit", server | {"provisioning": True})
-    if _predates_backups(mixed, leader):
-        assert (check[0], attach[0]) == (501, 501)
-    elif _predates_backups(mixed, follower):
-        assert (check[0], attach[0]) == (404, 422)
-    else:
-        assert (check[0], attach[0]) == (200, 204), (check, attach)
-        nodes = follower, leader
+    identified = server | {"identity": _identity(mixed.replica), "server_id": mixed.replica.value("SELECT @@server_id")}
+    call(follower, "POST", "/v1/source/rejoin/check", identified)
+    call(follower, "POST", "/v1/source/readmit", server | {"provisioning": True})
 
-        def statements() -> list[object]:
-            return [call(node, "POST", "/v1/source/rejoin/check", identified)["statements"] for node in nodes]
+    def statements() -> list[object]:
+        return [call(node, "POST", "/v1/source/rejoin/check", identified)["statements"] for node in (follower, leader)]
 
-        # Between two requests, a new leader may store the settings that it has found on the replica.
-        wait_until(lambda: eq(*statements()), TIMEOUT, "equal statements", found=lambda: str(statements()))
-        call(follower, "POST", "/v1/source/readmit", server)
-        mixed.wait_protected()
+    # Between two requests, a new leader may store the settings that it has found on the replica.
+    wait_until(lambda: eq(*statements()), TIMEOUT, "equal statements", found=lambda: str(statements()))
+    call(follower, "POST", "/v1/source/readmit", server)
+    mixed.wait_protected()
 
 
 @_forwards("order/drain")
-def drain_needs_a_leader_that_has_it(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+def drain(mixed: MixedCluster, _leader: VersionedNode, follower: VersionedNode) -> None:
     # `managed` tells the command whether it has to log in itself.
-    managed, server = call(follower, "GET", "/v1/source/primary").get("managed"), {"server": _address(mixed.replica)}
-    status, drained = follower.request("POST", "/v1/source/drain", server)
-    if mixed.release in BEFORE_UNDO:
-        assert (managed, status) == (None, 501 if leader.version is Version.OLD else 404)
-        return
+    assert call(follower, "GET", "/v1/source/primary")["managed"] is True
+    server = {"server": _address(mixed.replica)}
     try:
-        assert (managed, status) == (True, 200), drained
+        call(follower, "POST", "/v1/source/drain", server)
         assert mixed.replica.value("SELECT @@offline_mode") == 1
     finally:
         call(follower, "POST", "/v1/source/drain", server | {"undo": True})
     mixed.wait_protected()
 
 
-@_forwards("order/forget_filtered")
-def forget_filtered_needs_a_leader_that_has_it(
-    mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
-) -> None:
-    status, _ = follower.request("DELETE", "/v1/replicas/server-9/filtered")
-    assert status == (501 if _predates_backups(mixed, leader) else 404)
-
-
-@_forwards("order/record_comparison")
-def record_comparison_needs_a_leader_that_has_it(
-    mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
-) -> None:
-    body = {"identity": "server_id:9", "seconds": 1, "equal": True}
-    status, _ = follower.request("POST", "/v1/source/comparisons", body)
-    assert status == (501 if leader.version is Version.OLD and mixed.release in BEFORE_DOUBTS else 404)
+@_forwards("order/forget_filtered", "order/record_comparison", "order/dismiss_errant")
+def leader_refuses_unknown_names(_mixed: MixedCluster, _leader: VersionedNode, follower: VersionedNode) -> None:
+    comparison = {"identity": "server_id:9", "seconds": 1, "equal": True}
+    assert follower.request("DELETE", "/v1/replicas/server-9/filtered")[0] == 404
+    assert follower.request("POST", "/v1/source/comparisons", comparison)[0] == 404
+    assert follower.request("POST", "/v1/source/errant/5f0c3a9e41b7/dismiss")[0] == 404
 
 
 @_forwards("order/take_over", "order/hand_over")
-def change_of_role_needs_a_leader_that_has_it(
-    _mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
-) -> None:
+def change_of_role_needs_a_standby(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     for command in ("take-over", "hand-over"):
-        status, _ = follower.request("POST", f"/v1/source/{command}", {})
-        assert status == (501 if leader.version is Version.OLD else 404)
+        forwarded, direct = (node.request("POST", f"/v1/source/{command}", {}) for node in (follower, leader))
+        assert forwarded[0] == direct[0]
+        assert 400 <= forwarded[0] < 500
+        assert "standby" in forwarded[1]["detail"]
 
 
 @_forwards("order/set_places")
-def set_places_needs_a_leader_that_has_it(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
-    status, _ = follower.request("PUT", "/v1/placement", {"places": {}})
-    assert status == (501 if leader.version is Version.OLD else 404)
-
-
-@_forwards("order/dismiss_errant")
-def dismiss_errant_needs_a_leader_that_has_it(
-    mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
-) -> None:
-    status, _ = follower.request("POST", "/v1/source/errant/5f0c3a9e41b7/dismiss")
-    assert status == (501 if leader.version is Version.OLD and mixed.release in BEFORE_UNDO else 404)
+def set_places(_mixed: MixedCluster, _leader: VersionedNode, follower: VersionedNode) -> None:
+    call(follower, "PUT", "/v1/placement", {"places": {}})
 
 
 @_forwards("order/purge", "sql-purge/purge")
@@ -209,26 +168,20 @@ def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -
     assert status == 404
     assert names[0] in str(refusal)
 
-    # A follower without audit lines does not pass on the client or the request's name.
-    action, client = ("POST /v1/binlogs/purge", "127.0.0.1") if _audits(mixed, follower) else ("purge", None)
     for node, via in ((follower, None), (leader, follower.name)):
-        if _audits(mixed, node):
-            line = audit_lines.of_file(node.log, action)[-1]
-            assert (line.get("client"), line.get("via"), line["result"]) == (client, via, "failed")
-            assert names[0] in line["arguments"]
+        line = audit_lines.of_file(node.log, "POST /v1/binlogs/purge")[-1]
+        assert (line.get("client"), line.get("via"), line["result"]) == ("127.0.0.1", via, "failed")
+        assert names[0] in line["arguments"]
 
 
 @_forwards("order/free_disk")
-def keep_archived_is_never_a_purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
-    # The first release lacks the option, and has to refuse as leader and as follower. Later ones miss the archive.
-    older = "runs an older version without --keep-archived, so nothing was deleted"
-    refusal = older if mixed.release == FIRST else "--keep-archived needs an archive"
+def keep_archived_is_never_a_purge(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     names = binlog_names(leader.port)
     command = ["binlogs", "purge", "--to", names[-1], "--keep-archived"]
     node = ["--admin", f"http://127.0.0.1:{follower.admin_port}", "--token-file", str(follower.directory / "token")]
     done = CliRunner().invoke(main, [*command, *node])
     assert done.exit_code == 1
-    assert refusal in done.output
+    assert "--keep-archived needs an archive" in done.output
     assert binlog_names(leader.port) == names
 
 
@@ -266,12 +219,8 @@ def transfer_leadership(mixed: MixedCluster, _leader: VersionedNode, follower: V
     assert mixed.cluster.wait_leader() is follower
 
 
-def _predates_backups(mixed: MixedCluster, node: VersionedNode) -> bool:
-    return node.version is Version.OLD and mixed.release in BEFORE_BACKUPS
-
-
-def _audits(mixed: MixedCluster, node: VersionedNode) -> bool:
-    return node.version is Version.NEW or mixed.release in WITH_TUNING
+def _identity(server: Server) -> str:
+    return f"uuid:{text(server.value('SELECT @@server_uuid'))}"
 
 
 def _address(server: Server) -> str:

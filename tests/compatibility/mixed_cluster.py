@@ -8,7 +8,7 @@ from support.testbeds.fixtures import Pool
 from support.workloads.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, local_status
-from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
+from compatibility.versions import Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
@@ -26,9 +26,8 @@ class MixedCluster:
     is the source, but they leave all three nodes running and replicating.
     """
 
-    def __init__(self, pool: Pool, release: str = LATEST) -> None:
-        """Start the servers and the nodes. The OLD nodes run `release`."""
-        self.release = release
+    def __init__(self, pool: Pool) -> None:
+        """Start the servers and the nodes. The OLD nodes run the last release."""
         self._pool = pool
         self._numbers = itertools.count(1)
         self._servers = [pool.server(MYSQL, START_FENCED[Flavor.MYSQL]) for _ in range(2)]
@@ -140,4 +139,4 @@ class MixedCluster:
 
     def _new_node(self, version: Version) -> VersionedNode:
         directory = self._pool.directory / f"node-{next(self._numbers)}"
-        return VersionedNode(self._servers[0], directory, version, self._settings, self.release)
+        return VersionedNode(self._servers[0], directory, version, self._settings)

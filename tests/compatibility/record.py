@@ -2,7 +2,7 @@
 
 The cluster's log has a promotion, a source switch and the sources' variables. One candidate has been compared and
 takes reads, one is too full for more readers, and three may lack rows, each for another reason. The node that writes
-the encrypted archive switches to another source too.
+the encrypted archive switches to another source too. A third cluster is a standby, and then takes over.
 
     PYTHONPATH=tests .venv/bin/python -m compatibility.record
 
@@ -10,12 +10,14 @@ The files stand for what users have on disk. Record them once for a release, and
 """
 
 import json
+import shutil
 import socket
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 
 from support.jobs.archives import wait_archived
@@ -43,27 +45,32 @@ from compatibility.recording import (
     CANDIDATE_PORT,
     DOUBTED_PORT,
     FAILED_PORT,
+    FOLLOWED_PORT,
     FULL_PORT,
     SKIPPED_PORT,
     SOURCE_HOST,
     SOURCE_PORT,
+    STANDBY_PORT,
     UTC,
     Manifest,
     archive_settings,
     data_file,
     recorded_nodes,
+    standby_node,
     stored_metadata,
 )
 from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums
-from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.managed import START_FENCED, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.store.cluster_role import ROLE_VARIABLE
 
 _VARIABLES = ("auto_increment_offset", "lock_wait_timeout", "time_zone", "binlog_row_image", "autocommit")
 _METADATA = ("filtered_replicas", "comparisons", "read_route", "lossy_boots", "quick_skips", "promotion_requesters")
+_ROLE_METADATA = ("source_settings", "takeover", "finished_promotion", "server_ids", "events", "resting_events")
 
 
 def record(pool: Pool) -> Manifest:
@@ -172,6 +179,45 @@ def record(pool: Pool) -> Manifest:
     return replace(manifest, archive_objects=objects, metadata={key: metadata[key] for key in _METADATA})
 
 
+def record_roles(pool: Pool, manifest: Manifest) -> Manifest:
+    """Write the data directory of a standby into the pool's directory, once in each of its roles."""
+    followed = pool.server(MYSQL, {"server-id": 8, "event-scheduler": "ON"}, FOLLOWED_PORT)
+    followed.sql("CREATE DATABASE shop", "CREATE EVENT shop.retired ON SCHEDULE AT '2037-01-01' DISABLE DO SELECT 1")
+    followed.sql("SET sql_log_bin = 0", f"GRANT EVENT ON *.* TO {REPLICATION_USER}")
+    own = pool.server(MYSQL, {**START_FENCED[Flavor.MYSQL], "server-id": 9}, STANDBY_PORT)
+    own.sql("SET sql_log_bin = 0", *accounts(own.binaries))
+    node = standby_node(own, pool.directory / "standby", Version.OLD, LATEST)
+    pool.own(node)
+    roles, metadata = {}, {}
+
+    def role() -> str:
+        return text(global_variables(node.port, [ROLE_VARIABLE])[0])
+
+    def keep(name: str) -> None:
+        wait_until(lambda: json.loads(role())["role"] == name, TIMEOUT, f"the role {name}", found=role)
+        roles[name] = role()
+        node.check_version()
+        node.stop()
+        stored = stored_metadata(shutil.copytree(node.data, pool.directory / f"node-{name}" / "data"))
+        metadata[name] = {key: stored[key] for key in _ROLE_METADATA if key in stored}
+
+    node.start()
+    replicate(own, Upstream(node.port))
+    wait_caught_up(followed, own, TIMEOUT)
+    wait_until(lambda: server_health(node, f"127.0.0.1:{own.port}").get("state") == "up", TIMEOUT, "a poll")
+    comparison = {"identity": f"uuid:{text(own.value('SELECT @@server_uuid'))}", "seconds": 0, "equal": True}
+    call(node, "POST", "/v1/source/comparisons", comparison)
+    keep("standby")
+
+    followed.sql("SET GLOBAL super_read_only = ON")
+    node.start()
+    take_over = partial(node.request, "POST", "/v1/source/take-over", {})  # refused until the node has polled
+    wait_until(lambda: take_over()[0] == HTTPStatus.OK, TIMEOUT, "the takeover", interval=0.5, found=node.log_tail)
+    own.sql("CREATE TABLE shop.orders (id INT PRIMARY KEY)")
+    keep("primary")
+    return replace(manifest, roles=roles, role_metadata=metadata)
+
+
 def fail_transaction(leader: VersionedNode, source: Server, failed: Server, skipped: Server) -> None:
     """Let a transaction fail on two candidates. `failed` stays there, and `skipped` goes on between two polls."""
     source.sql("CREATE TABLE w.locked (n INT PRIMARY KEY)")
@@ -221,12 +267,12 @@ def _files(directory: Path, pattern: str) -> Iterator[Path]:
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    return member.replace(uid=0, gid=0, uname="", gname="")
+    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
 
 def main() -> None:
     with temporary_pool("recording") as pool:
-        manifest = record(pool)
+        manifest = record_roles(pool, record(pool))
         pack(pool.directory)
     manifest.save(LATEST)
 

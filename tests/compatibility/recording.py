@@ -1,6 +1,7 @@
 """The layout of the data that each release wrote, shared by `record.py` and the tests that open it.
 
-A tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
+A tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`. Since
+bd762f983, it also has `node-ROLE/data` for each of `ROLES`.
 """
 
 import json
@@ -13,6 +14,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from support.nodes.processes import Placement
+from support.standby import standby_section
 
 from compatibility.versions import FIRST, WITH_DOUBTS, WITH_TUNING, Version, VersionedNode
 from kingbus_node.demo.nodes.node_process import SourceServer
@@ -22,6 +24,8 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 
 ARCHIVES = ("plain", "encrypted")
+ROLES = ("standby", "primary")
+"""The roles of one node in turn: it follows another server, and takes over."""
 
 # Addresses are stored in the log, so they are fixed. No other test uses 127.78.0.0/24 or these ports.
 SOURCE_HOST = "127.78.0.100"
@@ -31,6 +35,8 @@ DOUBTED_PORT = 7534
 FAILED_PORT = 7535
 SKIPPED_PORT = 7536
 FULL_PORT = 7537
+FOLLOWED_PORT = 7538
+STANDBY_PORT = 7539
 _RAFT_PORT = 7531
 
 UTC = {"default-time-zone": "+00:00"}
@@ -64,6 +70,10 @@ class Manifest:
     """`binlogs` of the node that wrote the encrypted archive, if they differ: it did not switch as often."""
     metadata: dict[str, object] = field(default_factory=dict)
     """The stored form of the records about candidates, reads and promotions, by key."""
+    roles: dict[str, str] = field(default_factory=dict)
+    """The variable `kingbus_role` of a node in each of `ROLES`."""
+    role_metadata: dict[str, dict[str, object]] = field(default_factory=dict)
+    """The stored form of its settings and of its records about takeovers, in each of them."""
 
     @classmethod
     def load(cls, release: str) -> Manifest:
@@ -125,3 +135,15 @@ def recorded_nodes(
         node.place = Placement(address=f"127.78.0.{number}", source=SOURCE_HOST)
         node.raft_port = _RAFT_PORT
     return nodes
+
+
+def standby_node(source: SourceServer, directory: Path, version: Version, release: str) -> VersionedNode:
+    """Return the node that has one of `ROLES`. Its configuration is the same in all of them."""
+    settings = failover_settings(directory, (), (), "manual")
+    settings["standby"] = standby_section(directory, [FOLLOWED_PORT])
+    settings["endpoints"] = [f"127.0.0.1:{STANDBY_PORT}"]
+    storage = {"segment_bytes": "64KiB", "retention": {"max_age": None}}
+    sections = {"source": settings | {"public_key_file": None, "get_public_key": True}, "storage": storage}
+    node = VersionedNode(source, directory, version, sections, release)
+    node.name, node.standalone = "standby", True
+    return node

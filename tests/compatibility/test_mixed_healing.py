@@ -1,39 +1,26 @@
-"""Failovers and automatic rewinds in a cluster in which two of three nodes run a release."""
+"""Failovers and automatic rewinds in a cluster in which two of three nodes run the last release."""
 
 from contextlib import closing
 
 import pytest
 from support.commands import kingbus
-from support.failover.healing import UNSEEN, decoded, leader_status, wait_rejoin, with_table
+from support.failover.healing import decoded, wait_rejoin, with_table
 from support.failover.rejoining import CHANGE, assert_equal_replica, crash, roles
 from support.failover.testbed import MYSQL, FailoverEnv
 
 from compatibility.observe import TIMEOUT
-from compatibility.versions import BEFORE_UNDO, WITH_UNDO, Version, VersionedNode, cluster_of, earlier_ones_long
+from compatibility.versions import Version, VersionedNode, cluster_of
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)
 
 
-class HealingNode(VersionedNode):
-    """A node that has ``source.failover.rejoin`` only while its code accepts that key."""
-
-    def configuration(self):
-        result = super().configuration()
-        if self.version is Version.OLD and self.release in BEFORE_UNDO:
-            failover = result["source"]["failover"]
-            result["source"]["failover"] = {key: value for key, value in failover.items() if key != "rejoin"}
-        return result
-
-
 @pytest.fixture
-def stage(pool, tmp_path, monkeypatch, release):
+def stage(pool, tmp_path, monkeypatch):
     def start_cluster(source, _size, settings):
         settings = settings | {"raft": {"election_timeout": "5s"}}  # the test chooses the leader
         versions = {"node-1": Version.NEW, "node-2": Version.OLD, "node-3": Version.OLD}
-        nodes = [
-            HealingNode(source, pool.directory / name, version, settings, release) for name, version in versions.items()
-        ]
+        nodes = [VersionedNode(source, pool.directory / name, version, settings) for name, version in versions.items()]
         return cluster_of(pool, source, nodes).start()
 
     monkeypatch.setattr(pool, "cluster", start_cluster)
@@ -54,7 +41,6 @@ def make_leader(stage, node):
     wait_until(leads, TIMEOUT, f"{node!r} to lead", interval=0.1)
 
 
-@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
 def test_each_version_fails_over_and_reads_the_errant_transactions_that_the_other_saved(stage, tmp_path):
     new, upgraded, old = stage.cluster.nodes
 
@@ -83,34 +69,3 @@ def test_each_version_fails_over_and_reads_the_errant_transactions_that_the_othe
     assert_serves(upgraded.start(), first)
     assert_serves(old, heal(new))
     old.check_version()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", BEFORE_UNDO[-1:])
-def test_rewind_waits_until_a_majority_is_upgraded(stage, tmp_path):
-    new, upgraded, old = stage.cluster.nodes
-    make_leader(stage, new)
-    server, _ = roles(stage)
-    crash(stage, server, CHANGE)
-    server.start()
-    failure = wait_rejoin(stage, server, "failed", reason="so none was undone")
-    assert "node-2: it must be upgraded first; node-3: it must be upgraded first" in failure["reason"]
-    assert (int(server.value(UNSEEN)), leader_status(stage)["saved_errant"]) == (1, [])
-    old.check_version()
-    assert f"the former source {stage.name(server)}" in command(old, "status")
-
-    make_leader(stage, old)
-    upgraded.stop()
-    upgraded.version = Version.NEW
-    upgraded.start()
-    assert int(server.value(UNSEEN)) == 1
-    make_leader(stage, new)
-    wait_rejoin(stage, server, "rewound")
-    assert_equal_replica(stage, server)
-
-    make_leader(stage, old)
-    assert_equal_replica(stage, server)
-    (saved,) = upgraded.status(local=True)["saved_errant"]
-    assert saved["nodes"] == [new.name, upgraded.name]
-    command(upgraded, "source", "errant", "fetch", saved["id"], "--file", str(file := tmp_path / "errant.binlog"))
-    assert "'unseen'" in decoded(server, file.read_bytes())

@@ -1,4 +1,4 @@
-"""Nodes of a release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
+"""Nodes of the last release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
 
 import time
 from collections.abc import Iterator
@@ -8,9 +8,9 @@ from unittest.mock import MagicMock
 
 import pytest
 from click.testing import CliRunner
-from support.testbeds.fixtures import Pool, _pool
+from support.testbeds.fixtures import Pool
 
-from compatibility.commands import SCENARIOS, switchover
+from compatibility.commands import SCENARIOS
 from compatibility.doubts import cause_doubt, compare, wait_not_promotable
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import (
@@ -23,15 +23,7 @@ from compatibility.observe import (
     verify_log,
     wait_read_route,
 )
-from compatibility.versions import (
-    BEFORE_DOUBTS,
-    EARLIER,
-    RELEASES,
-    WITH_CLONES,
-    Version,
-    VersionedNode,
-    earlier_ones_long,
-)
+from compatibility.versions import Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
@@ -41,10 +33,9 @@ from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 
-@pytest.fixture(scope="module", params=earlier_ones_long(RELEASES))
-def mixed(request: pytest.FixtureRequest, module_directory) -> Iterator[MixedCluster]:
-    for pool in _pool(request, module_directory("pool")):  # `module_pool` would outlive the first release
-        yield MixedCluster(pool, request.param)
+@pytest.fixture(scope="module")
+def mixed(module_pool: Pool) -> MixedCluster:
+    return MixedCluster(module_pool)
 
 
 def test_every_forwarded_command_has_a_scenario() -> None:
@@ -94,21 +85,8 @@ def check_plain_commands(*nodes: VersionedNode) -> None:
             run_command(node, command)
 
 
-@pytest.mark.long(but="531b651")
-@pytest.mark.parametrize("release", EARLIER)
-def test_earlier_release_leads_after_a_switchover_by_the_new_version(pool: Pool, release: str) -> None:
-    mixed = MixedCluster(pool, release)
-    old, new = mixed.node(Version.OLD), mixed.node(Version.NEW)
-    mixed.make_leader(new)
-    switchover(mixed, new, old)
-    mixed.make_leader(old)
-    mixed.check_replication()
-    check_plain_commands(old, new)
-
-
-@pytest.mark.parametrize("release", earlier_ones_long(WITH_CLONES))
-def test_each_version_restores_the_route_that_the_other_withdrew(pool: Pool, release: str) -> None:
-    mixed = MixedCluster(pool, release)
+def test_each_version_restores_the_route_that_the_other_withdrew(pool: Pool) -> None:
+    mixed = MixedCluster(pool)
     old, new = mixed.node(Version.OLD), mixed.node(Version.NEW)
 
     def wait_route(status: HTTPStatus) -> None:
@@ -130,8 +108,6 @@ def test_each_version_restores_the_route_that_the_other_withdrew(pool: Pool, rel
 
 @pytest.mark.parametrize("version", Version, ids=lambda version: f"{version}-marks")
 def test_doubts_comparisons_and_read_route_pass_to_the_other_version(mixed: MixedCluster, version: Version) -> None:
-    if mixed.release in BEFORE_DOUBTS:
-        pytest.skip("the release has none of these records")
     second, first = mixed.node(version.other), mixed.node(version)
     replica = f"127.0.0.1:{mixed.replica.port}"
     mixed.make_leader(first)

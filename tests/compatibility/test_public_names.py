@@ -1,6 +1,5 @@
-"""Every public name since release 0.3.0 still exists. Other tests keep the reference pages equal to the code."""
+"""Every public name of the last release still exists. Other tests keep the reference pages equal to the code."""
 
-import itertools
 import json
 import re
 import tomllib
@@ -9,7 +8,7 @@ import pytest
 import yaml
 from support.paths import ROOT
 
-from compatibility.versions import WITH_CLONES, WITH_TUNING, released_file
+from compatibility.versions import LATEST, released_file
 
 
 def matches(pattern):
@@ -108,8 +107,6 @@ NAMES = {
     "entry-points": ("pyproject.toml", entry_points, 4),
     "extras": ("pyproject.toml", extras, 2),
     "make-targets": ("Makefile", matches(r"^([\w-]+):.*## "), 20),
-}
-NAMES_SINCE_TUNING = {
     "chart-schema": ("deploy/helm/kingbus/values.schema.json", accepted_values, 20),
     "mysql-chart-values": ("deploy/helm/kingbus-mysql/values.yaml", chart_values, 20),
     "mysql-chart-schema": ("deploy/helm/kingbus-mysql/values.schema.json", accepted_values, 20),
@@ -122,11 +119,9 @@ NAMES_SINCE_TUNING = {
 }
 
 
-@pytest.mark.parametrize(
-    ("release", "kind"), [*itertools.product(WITH_CLONES, NAMES), *itertools.product(WITH_TUNING, NAMES_SINCE_TUNING)]
-)
-def test_released_names_remain(release, kind):
-    file, read, fewest = (NAMES | NAMES_SINCE_TUNING)[kind]
-    released = set(read(released_file(release, file)))
+@pytest.mark.parametrize("kind", NAMES)
+def test_released_names_remain(kind):
+    file, read, fewest = NAMES[kind]
+    released = set(read(released_file(LATEST, file)))
     assert len(released) >= fewest
     assert released - set(read((ROOT / file).read_text())) == set()

@@ -1,4 +1,4 @@
-"""`helm upgrade` replaces no object of the charts that a release has installed, on a real API server."""
+"""`helm upgrade` replaces no object of the charts that the last release has installed, on a real API server."""
 
 import json
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from support.kube.helm_hooks import run_helm
 from support.kube.shell import KubeShell
 from support.paths import ROOT
 
-from compatibility.versions import WITH_TUNING, earlier_ones_long, export_folder
+from compatibility.versions import LATEST, export_folder
 from kingbus_node import __version__
 
 DATABASES = {
@@ -67,12 +67,9 @@ def database_layout(found: dict[str, Object], name: str) -> tuple[object, ...]:
     )
 
 
-@pytest.mark.parametrize("release", earlier_ones_long(WITH_TUNING))
-def test_installed_charts_are_upgraded_in_place_and_keep_their_secrets(
-    shell: KubeShell, tmp_path: Path, release: str
-) -> None:
-    charts = export_folder(release, "deploy/helm", tmp_path / "released-charts")
-    operator_code = export_folder(release, "operator", tmp_path / "released-operator")
+def test_installed_charts_are_upgraded_in_place_and_keep_their_secrets(shell: KubeShell, tmp_path: Path) -> None:
+    charts = export_folder(LATEST, "deploy/helm", tmp_path / "released-charts")
+    operator_code = export_folder(LATEST, "operator", tmp_path / "released-operator")
     shell.run(f"helm install kingbus {charts}/kingbus {OPERATOR} --create-namespace")
     for name, values in DATABASES.items():
         (tmp_path / f"{name}.json").write_text(json.dumps(values))

@@ -1,6 +1,6 @@
-"""The working tree and a release use each other's backups, and the tree finishes commands killed in the release.
+"""The working tree restores each release's backups, and finishes the commands that were killed in it.
 
-The release's own CLI writes the backups and the journals.
+The release's own CLI writes the backups and the journals. Only the last release must read what this tree writes.
 """
 
 import json
@@ -52,7 +52,7 @@ LOADED = f"{LOADING}\n^RESET (SLAVE|REPLICA)"
 SETTINGS = "SELECT @@max_allowed_packet, @@innodb_flush_log_at_trx_commit, @@sync_binlog, @@read_only, @@server_id"
 
 
-@pytest.fixture(scope="module", params=some_long(WITH_BACKUPS, "40b5b9f", "e207f4d", "f5ff871a"))
+@pytest.fixture(scope="module", params=some_long(WITH_BACKUPS, "40b5b9f", "e207f4d", "f5ff871a", "d28c3807"))
 def release(request):
     return request.param
 
@@ -171,9 +171,9 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
     server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
     restore(tables=["shop.orders"])
     assert user_tables(server) == {"shop.orders": user_tables(site.source)["shop.orders"]}
-    environment = released_environment(release, site.environment)
-    refusal = "Use a new server" if release in BEFORE_UNDO else "has only shop.orders, from an earlier restore"
-    assert refusal in run(*site.command(server), env=environment, check=False).stderr
+    if release == LATEST:
+        refused = run(*site.command(server), env=released_environment(release, site.environment), check=False)
+        assert "has only shop.orders, from an earlier restore" in refused.stderr
 
 
 @pytest.mark.long(but=f"mariadb-{LATEST}")
@@ -217,7 +217,8 @@ def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     site.archive()
 
 
-@pytest.mark.long(but=f"mariadb-{LATEST}")
+@pytest.mark.long(but="*mariadb*")
+@pytest.mark.parametrize("release", [LATEST], indirect=True)
 def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool, tmp_path):
     config, bucket = tmp_path / "kingbus.yaml", tmp_path / "bucket"
     access = ["--config", config, "--defaults-file", site.login]
@@ -232,19 +233,16 @@ def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool
 
     site.source.sql("ALTER TABLE shop.link ADD id SERIAL PRIMARY KEY")
     try:
-        if release in BEFORE_UNDO:
-            site.add_wide_table("shop.wide")
         site.archive()
         shutil.copytree(site.directory / "bucket", bucket, ignore=shutil.ignore_patterns(".*"))  # to prune a copy
         config.write_text(site.config.read_text().replace(str(site.directory / "bucket"), str(bucket)))
         made, sums = new("backup", "create", "--from", address(site.source))["id"], table_sums(site.source)
     finally:
-        site.source.sql("ALTER TABLE shop.link DROP id", "DROP TABLE IF EXISTS shop.wide")
+        site.source.sql("ALTER TABLE shop.link DROP id")
         site.archive()
     spare = pool.server(site.release, site.options)
     verified = new("backup", "verify", "--into", address(spare))
-    differing = ["shop.link"] if release in BEFORE_UNDO else []
-    assert (verified["backup"], [line.split()[1] for line in verified["differences"]]) == (site.backup, differing)
+    assert (verified["backup"], verified["differences"]) == (site.backup, [])
     spare.kill()
 
     listed = json.loads(old("backup", "list", "--config", config, "-o", "json"))["backups"]
@@ -292,7 +290,7 @@ def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, releas
     assert site.undo(*names)["rows_undone_before"] == 2
     assert site.run("SELECT id FROM t ORDER BY id") == [(1,), (2,), (3,)]
     with site.unchanged():
-        repeated = json.loads(run(*KINGBUS, *arguments, env=released_environment(release)).stdout)
+        repeated = json.loads(run(*KINGBUS, *arguments, env=released_environment(LATEST)).stdout)
     assert repeated["rows_undone_before"] == 5
 
 

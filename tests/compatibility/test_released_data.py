@@ -1,6 +1,7 @@
 """The working tree opens the data directories and archives that each release wrote."""
 
 import itertools
+import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +27,7 @@ from compatibility.observe import (
 from compatibility.recording import (
     ARCHIVES,
     FULL_PORT,
+    ROLES,
     SKIPPED_PORT,
     SOURCE_HOST,
     SOURCE_PORT,
@@ -34,9 +36,20 @@ from compatibility.recording import (
     archive_settings,
     extract,
     recorded_nodes,
+    standby_node,
     stored_metadata,
 )
-from compatibility.versions import FIRST, LATEST, RELEASES, WITH_DOUBTS, WITH_TUNING, Version, cluster_of, some_long
+from compatibility.versions import (
+    FIRST,
+    LATEST,
+    RELEASES,
+    WITH_DOUBTS,
+    WITH_STANDBYS,
+    WITH_TUNING,
+    Version,
+    cluster_of,
+    some_long,
+)
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import ArchiveGap, walk
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
@@ -46,6 +59,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.store.cluster_role import ClusterRole
 from kingbus_node.store.metadata import Metadata
 
 
@@ -57,7 +71,7 @@ class StoppedSource:
     public_key: Path | None = None
 
 
-@pytest.mark.parametrize("release", some_long(RELEASES, "f5ff871a"))
+@pytest.mark.parametrize("release", some_long(RELEASES, "f5ff871a", "d28c3807"))
 def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool, release: str) -> None:
     expected = Manifest.load(release)
     extract(release, pool.directory)
@@ -109,6 +123,26 @@ def test_released_log_keeps_its_doubts_comparisons_and_read_route(tmp_path: Path
             rewritten |= Metadata.lossy_boots.to(metadata.lossy_boots)
             rewritten |= Metadata.promotion_requesters.to(metadata.promotion_requesters)
         assert rewritten == expected.metadata
+
+
+@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("release", WITH_STANDBYS)
+def test_released_standby_keeps_its_role(pool: Pool, release: str, role: str) -> None:
+    expected = Manifest.load(release)
+    extract(release, pool.directory)
+    node = standby_node(StoppedSource(), pool.directory / f"node-{role}", Version.NEW, release)
+    pool.own(node)
+    node.start(ready=False)  # no server runs
+    wait_until(lambda: local_status(node)["leader"] == node.name, TIMEOUT, "the node to lead", found=node.log_tail)
+    assert local_status(node)["is_standby"] == (role != "primary")
+    assert verify_log(node)["transactions"] > 0
+    node.stop()
+
+    metadata, stored = stored_metadata(node.data), expected.role_metadata[role]
+    assert json.loads(ClusterRole.of(metadata).to_text()).items() >= json.loads(expected.roles[role]).items()
+    assert ClusterRole.of(metadata).role == role
+    assert {key: metadata[key] for key in stored} == stored
+    assert (metadata.takeover is None) == (role == "standby")
 
 
 def archives() -> Iterator[object]:

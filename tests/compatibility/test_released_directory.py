@@ -1,4 +1,4 @@
-"""A `cluster/` directory that a release wrote, and the node that it installed, under the working tree's commands."""
+"""A `cluster/` directory that a release wrote, under the working tree's commands."""
 
 import re
 from pathlib import Path
@@ -33,7 +33,10 @@ def shell(pool: Pool, tmp_path: Path):
 
 
 def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
-    """Set up one node with the release's commands. Return the reader, the host, `cluster/` and its /etc/kingbus."""
+    """Set up one node with the release's commands. Return the reader, the host, `cluster/` and its /etc/kingbus.
+
+    Only a node of the last release stays as it is. An older one is upgraded.
+    """
     reader, host = Reader(shell, db1=shell.source), f"{shell.network}1"
     cluster, etc = shell.directory / "cluster", machine(shell, 1) / "etc/kingbus"
     etc.mkdir(parents=True)
@@ -43,6 +46,10 @@ def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
     setup = "source prepare db1:3306\nkingbus setup {}" if prepares else f"setup {{}} {shell.create_account()}"
     printed = reader.type(f"{as_released}kingbus {setup.format(host)}").rpartition(":\n\n")[2]
     reader.type(as_released + printed)
+    if release != LATEST:
+        (machine(shell, 1) / "release").unlink()
+        reader.type(f"unset PYTHONPATH\nssh -n root@{host} 'systemctl restart kingbus'\n. cluster/env")
+        reader.type("kingbus wait nodes")
     return reader, host, cluster, etc
 
 
@@ -71,8 +78,9 @@ def test_setup_writes_every_file_that_the_latest_release_wrote(pool: Pool, tmp_p
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
-def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell, release: str) -> None:
+def test_shared_directory_of_a_release_is_applied(shell: Shell, release: str) -> None:
     reader, host, cluster, etc = install(shell, release)
+    started = starts(shell)
     shared, files = cluster / "kingbus.yaml", set(cluster.rglob("*"))
     shared.write_text(shared.read_text() + "storage: {retention: {max_age: 90d}}\n")
     (cluster / "repl.password").write_text("changed")
@@ -86,20 +94,16 @@ def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell,
         token = (etc / "read-token").read_text()
         reader.type("kingbus passwords rotate read-token")
         assert (etc / "read-token").read_text() == (cluster / "read-token").read_text() != token
-    else:
-        before = contents(cluster), contents(etc)
-        assert re.search(r"read_token_file.*unknown key", reader.type("! kingbus passwords rotate read-token"))
-        assert (contents(cluster), contents(etc)) == before
 
-    # An edit of a whole copy counts for the release too. 40b5b9f then turns the copies into links again.
+    # An edit of a whole copy counts for the last release too.
     own = cluster / host / "kingbus.yaml"
     own.write_text(own.read_text().replace("90d", "91d"))
-    reader.type("PYTHONPATH=$(cat machines/*/release) kingbus config apply")
+    reader.type(f"PYTHONPATH={released_code(LATEST)} kingbus config apply")
     assert "91d" in (etc / "kingbus.yaml").read_text()
     shared.write_text(shared.read_text().replace("91d", "92d"))
     reader.type("kingbus config apply")
     assert ["92d" in path.read_text() for path in (own, etc / "kingbus.yaml")] == [True, True]
-    assert starts(shell) == [1]
+    assert starts(shell) == started
 
 
 @pytest.mark.timeout(600)
@@ -116,19 +120,13 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     reader.type(f"kingbus setup {host}\ncluster/update.sh\n. cluster/env")
     assert "90d" in (etc / "kingbus.yaml").read_text()
     assert "source:" in own.read_text()
-    assert starts(shell) == [2]
+    assert starts(shell) == [3]
 
     reader.type("kingbus config apply\nkingbus config check --config cluster/kingbus.yaml\nkingbus config check")
-    shared = cluster / "kingbus.yaml"
-    settings = shared.read_text()
-    assert "90d" in settings
+    assert "90d" in (cluster / "kingbus.yaml").read_text()
     assert "# The auditors want 90 days\nstorage:" in own.read_text()
     assert (cluster / "repl.password").read_text() == "changed"
     (cluster / "repl.password").write_text("again")
     reader.type("cluster/update.sh")
     connect(3306, host=host, user="repl", password="again").close()
-
-    shared.write_text(settings.replace("\nsource:\n", "\nsource:\n  failover: {rejoin: clean}\n"))
-    assert re.search(r"source\.failover.*unknown key", reader.type("! kingbus config apply"))
-    assert "rejoin" not in (etc / "kingbus.yaml").read_text()
-    assert starts(shell) == [2]
+    assert starts(shell) == [3]

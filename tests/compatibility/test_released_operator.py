@@ -1,17 +1,15 @@
-"""The operator takes over the clusters of a release without refusing a manifest or restarting a pod."""
+"""The operator takes over the clusters of the last release without refusing a manifest or restarting a pod."""
 
-import copy
 import json
 import os
 import sys
 
-import pytest
 import yaml
 from support.commands import run
 from support.kube.crd_schema import narrowed, spec
 from support.paths import ROOT
 
-from compatibility.versions import WITH_CLONES, WITH_DOUBTS, WITH_TUNING, export_folder, released_file
+from compatibility.versions import LATEST, export_folder, released_file
 from kingbus_operator.api.crd import definition
 
 SPEC = {
@@ -20,7 +18,15 @@ SPEC = {
         "endpoints": [{"host": "db1"}],
         "credentialsSecretRef": {"name": "source"},
         "tls": {"mode": "VerifyIdentity", "secretRef": {"name": "ca"}},
-        "failover": {"mode": "Manual", "candidates": [{"host": "db2"}], "adminSecretRef": {"name": "admin"}},
+        "failover": {
+            "mode": "Manual",
+            "candidates": [{"host": "db2"}],
+            "adminSecretRef": {"name": "admin"},
+            "readReplicas": [{"host": "db3"}],
+            "maxReadLag": "5s",
+            "readFromSource": False,
+            "crashedAfter": "1s",
+        },
     },
     "access": {"usersSecretRef": {"name": "users"}, "users": [{"name": "cdc", "tables": {"include": ["shop.*"]}}]},
     "storage": {"size": "50Gi"},
@@ -29,7 +35,6 @@ SPEC = {
         "tls": {"secretRef": {"name": "store"}},
     },
 }
-READS = {"readReplicas": [{"host": "db3"}], "maxReadLag": "5s", "readFromSource": False}
 _RENDER = """
 import json, sys
 from kingbus_operator import __file__ as origin
@@ -45,26 +50,18 @@ print(json.dumps([origin, template, *files]))
 """
 
 
-@pytest.mark.parametrize("release", WITH_CLONES)
-def test_crd_accepts_all_that_the_released_one_did(release):
-    released = released_file(release, "crds/binlogclusters.yaml")
+def test_crd_accepts_all_that_the_released_one_did():
+    released = released_file(LATEST, "crds/binlogclusters.yaml")
     assert list(narrowed(spec(yaml.load(released, yaml.CSafeLoader)), spec(definition()))) == []
 
 
-@pytest.mark.parametrize("release", WITH_CLONES)
-def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path, release):
-    manifest = copy.deepcopy(SPEC)
-    if release in WITH_DOUBTS:
-        manifest["source"]["failover"] |= READS
-    if release in WITH_TUNING:
-        manifest["source"]["failover"]["crashedAfter"] = "1s"
-
+def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path):
     def render(root):
         environment = {**os.environ, "PYTHONPATH": str(root)}
         origin, *rendered = json.loads(
-            run(sys.executable, "-c", _RENDER, stdin=json.dumps(manifest), env=environment).stdout
+            run(sys.executable, "-c", _RENDER, stdin=json.dumps(SPEC), env=environment).stdout
         )
         assert origin.startswith(str(root))
         return rendered
 
-    assert render(ROOT / "operator") == render(export_folder(release, "operator", tmp_path))
+    assert render(ROOT / "operator") == render(export_folder(LATEST, "operator", tmp_path))

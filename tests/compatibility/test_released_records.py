@@ -16,7 +16,15 @@ from support.testbeds.fixtures import Pool
 from compatibility.doubts import compare, repeat_ddl, wait_marked
 from compatibility.observe import TIMEOUT
 from compatibility.recording import stored_metadata
-from compatibility.versions import WITH_TUNING, Version, VersionedNode, cluster_of, earlier_ones_long, released_code
+from compatibility.versions import (
+    WITH_STANDBYS,
+    WITH_TUNING,
+    Version,
+    VersionedNode,
+    cluster_of,
+    earlier_ones_long,
+    released_code,
+)
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.demo.servers.instance import Server
@@ -37,7 +45,7 @@ MARKS = {
 }
 """The setting by which a tuned candidate is recognized. On MySQL, its DBA had persisted two workers."""
 
-pytestmark = pytest.mark.parametrize("release", earlier_ones_long(WITH_TUNING))
+each_release = pytest.mark.parametrize("release", earlier_ones_long(WITH_TUNING))
 
 
 def tuned_settings(server: Server) -> dict[str, str]:
@@ -99,8 +107,9 @@ def site(pool: Pool, server_release: str, release: str, tmp_path: Path) -> Itera
     site.shell.end()
 
 
+@each_release
 @pytest.mark.parametrize("server_release", [MARIADB, MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
-def test_tuning_of_a_release_is_recognized_and_taken_back(site: Site, server_release: str) -> None:
+def test_tuning_of_a_release_is_recognized_and_taken_back(site: Site, server_release: str, release: str) -> None:
     source, candidate = site.servers
     if source.flavor is Flavor.MYSQL:
         candidate.sql("SET PERSIST replica_parallel_workers = 2")
@@ -113,13 +122,17 @@ def test_tuning_of_a_release_is_recognized_and_taken_back(site: Site, server_rel
     site.kingbus("candidates tune {db2}")
     site.wait_protected()
     tuned = [tuned_settings(server) for server in site.servers]
-    assert MARKS[server_release] in tuned[1].items()
+    name, mark = MARKS[server_release]
+    assert tuned[1][name] == (mark.replace(" tracking", "") if release in WITH_STANDBYS else mark)
     assert tuned[0] != own[0]
 
     site.upgrade()
-    if server_release != MYSQL_8_0:  # write sets are not safe on every release of 8.0
+    if server_release == MYSQL:  # several workers are not safe with 8.4.2, but have changed no rows
+        wait_until(lambda: tuned_settings(candidate)["replica_parallel_workers"] == "1", TIMEOUT, "one worker")
         site.wait_protected()
-        # On MariaDB, the command is refused until the upgraded leader has recorded the source's binlog format.
+    elif server_release == MARIADB:
+        site.wait_protected()
+        # The command is refused until the upgraded leader has recorded the source's binlog format.
         wait_until(
             lambda: "has not recorded" not in site.kingbus("candidates tune {db2} || true"), TIMEOUT, "that record"
         )
@@ -132,6 +145,7 @@ def test_tuning_of_a_release_is_recognized_and_taken_back(site: Site, server_rel
     wait_caught_up(source, candidate, TIMEOUT)
 
 
+@pytest.mark.parametrize("release", ["d28c3807"])
 @pytest.mark.parametrize(
     ("server_release", "name", "safe_value"),
     [
@@ -161,6 +175,7 @@ def test_unsafe_tuning_of_a_release_ends_and_leaves_a_doubt(site: Site, name: st
     site.wait_protected()
 
 
+@each_release
 def test_doubt_about_a_repeated_transaction_is_read_and_stays_settled(pool: Pool, release: str) -> None:
     source, candidate = servers = [pool.server(MARIADB, START_FENCED[Flavor.MARIADB]) for _ in range(2)]
     source.sql(*accounts(source.binaries), "CREATE DATABASE shop")

@@ -32,8 +32,9 @@ RELEASES = {
     "e207f4d": "e207f4dbadc917accea0099b62af1f10a2ae6cb9",
     "f5ff871a": "f5ff871aa650b0e681df6894954a6e111280554f",
     "d28c3807": "d28c3807d6ecc2c75f9355c3274cf21688d29820",
+    "bd762f983": "bd762f98365018a1eb956983d85b0741dfa8e560",
 }
-"""The commit of each release, oldest first."""
+"""The commit of each release, oldest first. The stored data of all must open. Only `LATEST` runs beside this tree."""
 *EARLIER, LATEST = RELEASES
 FIRST = EARLIER[0]
 BEFORE_BACKUPS = ("531b651", "aecb160")
@@ -53,6 +54,9 @@ BEFORE_TUNING = (*BEFORE_DOUBTS, "f5ff871a")
 the chart kingbus-mysql.
 """
 WITH_TUNING = tuple(release for release in RELEASES if release not in BEFORE_TUNING)
+BEFORE_STANDBYS = (*BEFORE_TUNING, "d28c3807")
+"""The releases that also lack standby clusters, and the list of combinations in which parallel apply is safe."""
+WITH_STANDBYS = tuple(release for release in RELEASES if release not in BEFORE_STANDBYS)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 _ADDED_CODE = """

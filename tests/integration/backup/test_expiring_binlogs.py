@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from compatibility.versions import BEFORE_CLONES, released_environment
+from compatibility.versions import LATEST, released_environment
 from support.jobs.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
 from support.nodes.processes import execute
 from support.servers.backup_accounts import create_backup_account
@@ -17,7 +17,7 @@ from kingbus_node.demo.waiting import wait_until
 
 @pytest.mark.parametrize(
     ("flavor", "release"),
-    [(Flavor.MARIADB, ""), pytest.param(Flavor.MYSQL, BEFORE_CLONES[-1], marks=pytest.mark.long)],
+    [(Flavor.MARIADB, ""), pytest.param(Flavor.MYSQL, LATEST, marks=pytest.mark.long)],
     ids=["mariadb", "mysql-released"],
 )
 def test_node_takes_pruned_binlogs_for_expired(pool, tmp_path, monkeypatch, flavor, release):
