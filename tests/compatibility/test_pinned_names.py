@@ -22,7 +22,7 @@ from kingbus_node.cluster.filtered_replicas import Doubt
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.dbserver import parallel_change
 from kingbus_node.dbserver.cascades import LOAD_CASCADES_IN_APPLIER
-from kingbus_node.dbserver.parallel_apply import MARIADB_QUEUE, MARIADB_THREADS, MYSQL_WORKERS
+from kingbus_node.dbserver.parallel_apply import MARIADB_QUEUE, MARIADB_THREADS, MYSQL_WORKERS, ONE_WORKER
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
 from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.jobs.copies.inventory import Inventory
@@ -131,6 +131,7 @@ def test_record_of_parallel_apply_keeps_its_names():
     """`failover off` of a later release must recognize what this one has set, which includes the values."""
     assert (parallel_change.RECORD_VARIABLE, parallel_change.RECORD_PREFIX) == ("report_user", "kingbus-replaced")
     assert list(parallel_change.RECORD_WORDS.values()) == ["type", "order", "workers", "tracking", "init"]
+    assert (parallel_change.SERIAL_WORD, ONE_WORKER) == ("serial", "1")
     assert LOAD_CASCADES_IN_APPLIER == (
         "DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS "
         "WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')) "

@@ -21,6 +21,8 @@ from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 MYSQL_WORKERS: Final = 32
+ONE_WORKER: Final = "1"
+"""MySQL's setting for a serial applier. With 0, it would not name a transaction that fails, and 9.3 has no 0."""
 MARIADB_THREADS: Final = 32
 MARIADB_QUEUE: Final = 1_000_000
 """Bytes of events that may wait for each thread. By this number, Kingbus also recognizes its own setting."""
@@ -123,8 +125,8 @@ def describe_few_workers(server: object) -> Message:
     return Message("has too few applier threads to keep pace with a busy source: run ", tune)
 
 
-def describe_serial(server: object, hazard: Hazard) -> Message:
-    """Return the phrase that follows the address of a MariaDB replica that must do without threads."""
+def describe_serial(server: object, dialect: Dialect, hazard: Hazard) -> Message:
+    """Return the phrase that follows the address of a replica that must do without parallel apply."""
     remedy = Message(f"For fast failovers, {hazard.remedy}. Then run ", suggest("candidates tune", server))
-    caution = "" if hazard is BACKLOG else f". Until then, keep {THREADS} out of its my.cnf"
+    caution = f". Until then, keep {THREADS} out of its my.cnf" if dialect.is_mariadb and hazard is not BACKLOG else ""
     return Message(f"must apply one transaction at a time, because {hazard.cause}. ", remedy, caution)

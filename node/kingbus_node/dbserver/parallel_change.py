@@ -2,15 +2,15 @@
 
 The server itself tells what Kingbus has changed, so any command can take it back, from any machine. MySQL has a record
 in a persisted variable, such as ``kingbus-replaced workers=0* tracking``. A bare word is a variable that had been left
-at its default. Otherwise the DBA's value follows, with a star if it was persisted. MariaDB can persist nothing, and is
-recognized by `MARIADB_QUEUE`.
+at its default. Otherwise the DBA's value follows, with a star if it was persisted. The word ``serial`` takes the
+place of ``workers`` if Kingbus has set `ONE_WORKER`. MariaDB can persist nothing, and is recognized by `MARIADB_QUEUE`.
 
 Functions raise ServerError.
 """
 
 import contextlib
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -25,16 +25,18 @@ from kingbus_node.dbserver.markers import RESTART_MARK
 from kingbus_node.dbserver.parallel_apply import (
     COMMIT_ORDER,
     DEPENDENCY_TRACKING,
+    ONE_WORKER,
     PARALLEL_TYPE,
     PARALLEL_VARIABLES,
     THREADS,
     WORKERS,
     default_settings,
     has_few_workers,
+    has_workers,
     known_settings,
     parallel_settings,
 )
-from kingbus_node.dbserver.parallel_safety import DOMAIN, Hazard, SourceLog
+from kingbus_node.dbserver.parallel_safety import DOMAIN, ApplySource, Hazard, SourceLog, worker_hazard
 from kingbus_node.dbserver.queries import Queries
 
 RECORD_VARIABLE: Final = RESTART_MARK
@@ -47,6 +49,7 @@ RECORD_WORDS: Final = {
     DEPENDENCY_TRACKING: "tracking",
     INIT_REPLICA: "init",
 }
+SERIAL_WORD: Final = "serial"
 
 
 class Original(NamedTuple):
@@ -55,6 +58,7 @@ class Original(NamedTuple):
     value: str
     is_chosen: bool = False
     is_persisted: bool = False
+    is_serial: bool = False  # Kingbus has replaced it with `ONE_WORKER`
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +66,7 @@ class ParallelChange:
     """New `values` for variables, and the statements that set them. `originals` has the values that they replace.
     `keeps_few_workers`: the server will still apply slowly, because the DBA has chosen that.
     `keeps_init_replica`: the DBA's own value is in the way of the statement that loads the cascades.
-    `hazard`: why a MariaDB server must do without threads. The change then ends those that Kingbus has given it.
+    `hazard`: why the server must apply serially. The change then ends MySQL's workers, or Kingbus's on MariaDB.
     """
 
     values: Mapping[str, str] = field(default_factory=dict)
@@ -94,60 +98,88 @@ class ParallelChange:
             raise
 
 
-def plan_set_up(server: Queries, source: SourceLog | None, *, overrides: bool = False) -> ParallelChange:
+def plan_set_up(server: Queries, source: ApplySource | None, *, overrides: bool = False) -> ParallelChange:
     """Return the change that a server lacks, which may be empty. For `overrides`, see `parallel_settings`.
 
-    Only MariaDB needs to know its `source`, and is left as it is without that.
+    A server is left as it is if its `source` is not known.
     """
     dialect = server.dialect
+    if not isinstance(source, SourceLog if dialect.is_mariadb else Dialect):
+        return ParallelChange()
     variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
-    if dialect.is_mariadb:
-        if source is None:
-            return ParallelChange()
+    if isinstance(source, SourceLog):
         if hazard := source.thread_hazard(dialect, variables[DOMAIN], read_gtids(server).highest()):
             return replace(plan_restoration(server), hazard=hazard)
-    if not parallel_settings(dialect, variables, overrides=overrides):
-        return ParallelChange(
-            keeps_few_workers=has_few_workers(dialect, variables),
-            keeps_init_replica=lacks_cascade_loading(dialect, variables),
-        )
-    chosen = read_chosen(server)
-    values = parallel_settings(dialect, variables, chosen, overrides=overrides)
+    elif hazard := worker_hazard(source):
+        return replace(_plan_serial(server, variables), hazard=hazard)
+
+    # If Kingbus has taken the workers away, plan as if it had not.
+    is_one = variables.get(WORKERS) == ONE_WORKER
+    taken = _own_values(dialect, variables, read_persisted(server)).get(WORKERS) if is_one else None
+    before = variables if taken is None else variables.updated({WORKERS: taken.value})
+    chosen = read_chosen(server) if parallel_settings(dialect, before, overrides=overrides) else frozenset()
+    if taken is not None and not taken.is_chosen:
+        chosen -= {WORKERS}
+    change = _plan(server, variables, parallel_settings(dialect, before, chosen, overrides=overrides), chosen)
+    if taken is not None and WORKERS not in change.values:
+        kept = _decode_record(dialect, read_persisted(server)) | dict(change.originals)
+        ended = {WORKERS: kept.pop(WORKERS)}
+        statements = [*change.statements, *_restore_running(dialect, ended), *_restore_persisted(ended, kept)]
+        change = replace(change, values={**change.values, WORKERS: taken.value}, statements=statements)
+    return replace(change, keeps_few_workers=has_few_workers(dialect, variables.updated(change.values)))
+
+
+def plan_one_worker(server: Queries) -> ParallelChange:
+    """Return the change that leaves a MySQL server with one worker, whoever has given it more."""
+    variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
+    if not has_workers(server.dialect, variables):
+        return ParallelChange()
+    return _plan(server, variables, {WORKERS: ONE_WORKER}, read_chosen(server))
+
+
+def _plan_serial(server: Queries, variables: Variables) -> ParallelChange:
+    """Return the set-up of a MySQL server whose source rules out several workers. It still loads the cascades."""
+    dialect = server.dialect
+    values = {WORKERS: ONE_WORKER} if has_workers(dialect, variables) else {}
+    lacks_init = INIT_REPLICA in parallel_settings(dialect, variables)
+    chosen = read_chosen(server) if values or lacks_init else frozenset()
+    if lacks_init and INIT_REPLICA not in chosen:
+        values[INIT_REPLICA] = known_settings(dialect)[INIT_REPLICA].wanted
+    return _plan(server, variables, values, chosen)
+
+
+def _plan(server: Queries, variables: Variables, values: Mapping[str, str], chosen: Collection[str]) -> ParallelChange:
+    """Return the change that sets `values`, and records what they replace."""
+    dialect = server.dialect
+    keeps_init_replica = lacks_cascade_loading(dialect, variables.updated(values))
+    if not values:
+        return ParallelChange(keeps_init_replica=keeps_init_replica)
     persisted = read_persisted(server)
     originals = {name: Original(variables[name], name in chosen, name in persisted) for name in values}
+    if WORKERS in values:  # a number of Kingbus's own is not the original
+        original = _own_values(dialect, persisted, persisted).get(WORKERS, originals[WORKERS])
+        originals[WORKERS] = original._replace(is_serial=values[WORKERS] == ONE_WORKER)
     scope = "PERSIST" if dialect.has_set_persist else "GLOBAL"
     statements = [_set(scope, name, value) for name, value in values.items()]
-    if values and dialect.has_set_persist and _may_record(variables, persisted):
+    if dialect.has_set_persist and _may_record(variables, persisted):
         record = _encode_record(_decode_record(dialect, persisted) | originals)
         statements.insert(0, _set("PERSIST_ONLY", RECORD_VARIABLE, record))
-    planned = variables.updated(values)
-    return ParallelChange(
-        values,
-        statements,
-        originals,
-        keeps_few_workers=has_few_workers(dialect, planned),
-        keeps_init_replica=lacks_cascade_loading(dialect, planned),
-    )
+    return ParallelChange(values, statements, originals, keeps_init_replica=keeps_init_replica)
 
 
 def plan_restoration(server: Queries) -> ParallelChange:
     """Return the change that takes `plan_set_up` back, except for the variables that the DBA has changed since."""
     dialect = server.dialect
     variables = read_variables(server, PARALLEL_VARIABLES)
-    settings = known_settings(dialect)
     if dialect.is_mariadb:
         if not has_own_threads(dialect, variables):
             return ParallelChange()
         defaults = default_settings(dialect, variables)
         return ParallelChange(defaults, [_set("GLOBAL", name, value) for name, value in defaults.items()])
     persisted = read_persisted(server)
-    if not (record := _decode_record(dialect, persisted)):
+    if not _decode_record(dialect, persisted):
         return ParallelChange()
-    originals = {
-        name: original
-        for name, original in record.items()
-        if variables.get(name) == persisted.get(name) == settings[name].wanted
-    }
+    originals = _own_values(dialect, variables, persisted)
     if WORKERS not in originals and int(variables[WORKERS]) > 1:  # the DBA's workers must not lose their order
         originals.pop(PARALLEL_TYPE, None)
         originals.pop(COMMIT_ORDER, None)
@@ -205,6 +237,16 @@ def has_own_write_sets(dialect: Dialect, variables: Variables, persisted: Variab
     return is_on and DEPENDENCY_TRACKING in _decode_record(dialect, persisted)
 
 
+def _own_values(dialect: Dialect, variables: Variables, persisted: Variables) -> dict[str, Original]:
+    """Return the originals of MySQL's variables that still have Kingbus's value, both running and persisted."""
+    settings = known_settings(dialect)
+    return {
+        name: original
+        for name, original in _decode_record(dialect, persisted).items()
+        if variables.get(name) == persisted.get(name) == (ONE_WORKER if original.is_serial else settings[name].wanted)
+    }
+
+
 def _has_until_condition(server: Queries) -> bool:
     return any(row.get("Until_Condition", "None") != "None" for row in server.table(server.dialect.show_channels))
 
@@ -242,7 +284,8 @@ def _encode_record(originals: Mapping[str, Original]) -> str:
     words = [RECORD_PREFIX]
     for name, original in originals.items():
         star = "*" if original.is_persisted else ""
-        words.append(f"{RECORD_WORDS[name]}={original.value}{star}" if original.is_chosen else RECORD_WORDS[name])
+        word = SERIAL_WORD if original.is_serial else RECORD_WORDS[name]
+        words.append(f"{word}={original.value}{star}" if original.is_chosen else word)
     return " ".join(words)
 
 
@@ -252,9 +295,10 @@ def _decode_record(dialect: Dialect, persisted: Variables) -> dict[str, Original
         return {}
     originals = {}
     for name, setting in known_settings(dialect).items():
-        if found := re.search(rf" {RECORD_WORDS[name]}(?:=(\w+)(\*)?)?", record):
-            value, star = found.groups()
-            originals[name] = Original(value or setting.default, is_chosen=bool(value), is_persisted=bool(star))
+        words = f"{RECORD_WORDS[name]}|{SERIAL_WORD}" if name == WORKERS else RECORD_WORDS[name]
+        if found := re.search(rf" ({words})(?:=(\w+)(\*)?)?", record):
+            word, value, star = found.groups()
+            originals[name] = Original(value or setting.default, bool(value), bool(star), word == SERIAL_WORD)
     return originals
 
 

@@ -6,7 +6,9 @@ MySQL by commit order
     Any format. Workers run together only transactions that held their locks at the same time on the source, and each
     waits until the earlier ones have committed. This is the default of 8.0.
 MySQL 8.4 and later, by write sets
-    Any format. The source falls back to commit order for a session that does not log rows (sql/rpl_trx_tracking.cc).
+    Any format, since `SAFE_DEFAULT_WRITE_SETS`. The source falls back to commit order for a session that does not log
+    rows (sql/rpl_trx_tracking.cc). In earlier releases, a change of a table from CREATE TABLE … SELECT need not wait
+    for that statement. Workers of any release then stop, because the table is missing. No row is changed wrongly.
 MySQL 8.0 with ``binlog_transaction_dependency_tracking = WRITESET``
     Only ROW, and only since `SAFE_WRITE_SETS`. A write set lacks what was logged as a statement (bug 106875, not fixed
     in 8.0). Earlier releases also miss conflicts in a unique key with a prefix (bug 111027). Kingbus accepts this from
@@ -33,6 +35,10 @@ FORMAT: Final = "binlog_format"
 DOMAIN: Final = "gtid_domain_id"
 SAFE_WRITE_SETS: Final = (8, 0, 44)
 """The first release of MySQL 8.0 whose source is known to have the fixes for prefixes and CREATE TABLE … SELECT."""
+SAFE_DEFAULT_WRITE_SETS: Final = ((8, 4, 7), (9, 5, 0))
+"""For MySQL 8.4 and 9, the first release that is known to have the fix for CREATE TABLE … SELECT. Both are from the
+same round of releases as `SAFE_WRITE_SETS`. Later series have it too.
+"""
 SAFE_THREADS: Final = ((10, 5, 25), (10, 6, 18), (10, 11, 8), (11, 4, 2))
 """For each long-term series of MariaDB, the first release whose threads neither apply a retried transaction twice
 (MDEV-33475) nor stop at an XA PREPARE (MDEV-34042). Later series have both fixes.
@@ -51,7 +57,7 @@ STATEMENTS: Final = Hazard(
     "sessions on the source log statements instead of rows",
     "let sessions from before a change of binlog_format reconnect, and make sure that none sets a format of its own",
 )
-WRITE_SETS: Final = Hazard("the write sets of MySQL 8.0 can miss conflicts", "upgrade the servers to MySQL 8.4")
+WRITE_SETS: Final = Hazard("the write sets of MySQL 8.0 can miss conflicts", "upgrade the servers to MySQL 8.4.7")
 BACKLOG: Final = Hazard("its backlog may contain statements, or several GTID domains", "let it catch up")
 
 
@@ -71,6 +77,21 @@ def write_set_hazard(dialect: Dialect, binlog_format: str) -> Hazard | None:
     if dialect.series == SAFE_WRITE_SETS[:2] and dialect.version >= SAFE_WRITE_SETS:
         return format_hazard(dialect, binlog_format)
     return WRITE_SETS
+
+
+def worker_hazard(source: Dialect) -> Hazard | None:
+    """Return why the replicas of a MySQL source with this release must have only one worker, or None."""
+    if not always_tracks_write_sets(source):
+        return None
+    fixed = next((first for first in SAFE_DEFAULT_WRITE_SETS if first[0] == source.version[0]), source.version)
+    if source.version >= fixed:
+        return None
+    cause = f"the binlog of MySQL {_dotted(source.version)} can stop several workers after CREATE TABLE … SELECT"
+    return Hazard(cause, f"upgrade the source to {_dotted(fixed)} or later")
+
+
+def always_tracks_write_sets(source: Dialect) -> bool:
+    return not source.is_mariadb and source.version >= (8, 4)
 
 
 def release_hazard(dialect: Dialect) -> Hazard | None:
@@ -138,3 +159,15 @@ class SourceLog:
             return STATEMENTS
         lagging_domains = [gtid.domain for gtid in self.executed.position().values() if not position.reaches(gtid)]
         return None if self.has_only_rows_after(position) and len(lagging_domains) < 2 else BACKLOG
+
+
+type ApplySource = SourceLog | Dialect
+"""The facts on which a replica's workers depend: a MariaDB source's binlog, or a MySQL source's release."""
+
+
+def apply_source(state: LogState, variables: Mapping[str, object] | None = None) -> ApplySource | None:
+    """Describe the source of a cluster's log, or return None if the log does not tell. See also `SourceLog.of`."""
+    version = state.metadata.source.version
+    if version and not (dialect := Dialect.of(version)).is_mariadb:
+        return dialect
+    return SourceLog.of(state, variables)

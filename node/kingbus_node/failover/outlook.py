@@ -37,7 +37,7 @@ from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.parallel_hazards import why_slow
+from kingbus_node.failover.parallel_hazards import one_worker_hazard, why_slow
 from kingbus_node.failover.protection import (
     Reason,
     may_be_empty,
@@ -240,7 +240,10 @@ def _has_few_workers(seen: Observation, endpoint: Address) -> bool:
     status = seen.poll(endpoint).current
     if status is None or not seen.is_managed or endpoint == seen.source:
         return False
-    must_be_serial = status.dialect.is_mariadb and _tuning_obstacle(seen, endpoint)
+    if status.dialect.is_mariadb:
+        must_be_serial = bool(_tuning_obstacle(seen, endpoint))
+    else:
+        must_be_serial = one_worker_hazard(seen.state, seen.poll(seen.source).status) is not None
     return status.has_few_workers and seen.replicates_here(status) and not must_be_serial
 
 
@@ -248,7 +251,7 @@ def _tuning_obstacle(seen: Observation, endpoint: Address) -> Text:
     """Return why a replica that Kingbus manages must do without its fastest settings, or ''."""
     status = seen.poll(endpoint).current
     source = seen.poll(seen.source).status
-    if status is None or source is None or status.upstream is None or not seen.is_managed or endpoint == seen.source:
+    if status is None or status.upstream is None or not seen.is_managed or endpoint == seen.source:
         return ""
     return why_slow(endpoint, status, source, seen.state)
 

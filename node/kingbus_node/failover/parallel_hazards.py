@@ -7,6 +7,7 @@ shown it past the last one. If it has threads at any poll in between, it is in d
 
 from collections.abc import Mapping
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.managed.status import PolledServer
@@ -16,9 +17,12 @@ from kingbus_node.dbserver.parallel_safety import (
     FORMAT,
     STATEMENTS,
     WRITE_SETS,
+    ApplySource,
     Hazard,
     SourceLog,
+    apply_source,
     format_hazard,
+    worker_hazard,
     write_set_hazard,
 )
 from kingbus_node.store.metadata import Metadata, OpenStatements
@@ -117,22 +121,35 @@ def describe_serial_catch_up(replica: PolledServer) -> str:
     )
 
 
-def source_log(state: LogState, source: PolledServer | None) -> SourceLog | None:
-    """Describe a MariaDB source by its last poll, which is newer than the variables in the log."""
+def source_log(state: LogState, source: PolledServer | None) -> ApplySource | None:
+    """Describe the source by its last poll, which is newer than the log's records."""
+    if source is not None and not source.dialect.is_mariadb:
+        return source.dialect
+    if state.flavor is Flavor.MYSQL:
+        return apply_source(state)
     settings = source_settings(source, state.metadata)
     return None if settings is None else SourceLog.of(state, settings)
 
 
-def why_slow(endpoint: Address, replica: PolledServer, source: PolledServer, state: LogState) -> Text:
+def one_worker_hazard(state: LogState, source: PolledServer | None) -> Hazard | None:
+    """Return why the source's MySQL replicas must have only one worker, or None. More can stop, but change no rows."""
+    writer = source.dialect if source is not None else source_log(state, None)
+    return worker_hazard(writer) if isinstance(writer, Dialect) else None
+
+
+def why_slow(endpoint: Address, replica: PolledServer, source: PolledServer | None, state: LogState) -> Text:
     """Return why a replica must do without its fastest settings, as a phrase that follows its address; or ''."""
-    if replica.dialect.flavor is not source.dialect.flavor:
+    dialect = replica.dialect
+    if not dialect.is_mariadb and (hazard := one_worker_hazard(state, source)):
+        return describe_serial(endpoint, dialect, hazard)
+    if source is None or dialect.flavor is not source.dialect.flavor:
         return ""
-    if replica.dialect.is_mariadb:
+    if dialect.is_mariadb:
         log = source_log(state, source)
-        if log is None or not replica.has_few_workers:
+        if not isinstance(log, SourceLog) or not replica.has_few_workers:
             return ""
-        hazard = log.thread_hazard(replica.dialect, replica.parallel.domain, replica.gtids.highest())
-        return "" if hazard is None else describe_serial(endpoint, hazard)
+        hazard = log.thread_hazard(dialect, replica.parallel.domain, replica.gtids.highest())
+        return "" if hazard is None else describe_serial(endpoint, dialect, hazard)
     if source.parallel.tracking != "COMMIT_ORDER":
         return ""
     return (

@@ -23,7 +23,7 @@ from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import Mark, replace_command
 from kingbus_node.dbserver.parallel_safety import FORMAT
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
-from kingbus_node.failover.parallel_hazards import describe_serial_catch_up
+from kingbus_node.failover.parallel_hazards import describe_serial_catch_up, one_worker_hazard
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.source_variables import latest_variable
@@ -311,6 +311,9 @@ def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: U
         remedy = Message(describe_serial_catch_up(status), ". If it stops again, run ", rebuild)
     elif upstream.may_lack_temporary_table and latest_variable(state.metadata, FORMAT) != "ROW":  # ROW logs none
         remedy = Message(f"It lacks a table of the source. {END_TEMPORARY_TABLES}. Then run ", rebuild)
+    elif upstream.may_lack_temporary_table and one_worker_hazard(state, None):
+        cause = "Several workers may have changed a table before its CREATE TABLE … SELECT"
+        remedy = Message(f"{cause}. Run START REPLICA there, which now uses one. If it stops again, run ", rebuild)
     elif upstream.has_data_error:
         remedy = Message("It differs from the source: run ", rebuild)
     else:

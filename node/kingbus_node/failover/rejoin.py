@@ -188,7 +188,7 @@ def _set_up_parallel_apply(topology: Topology, seen: Observation, endpoint: Addr
         logger.warning("cannot set up parallel apply on %s: %s", endpoint, error)
         return
     if change.hazard:
-        logger.warning("%s %s", endpoint, describe_serial(endpoint, change.hazard))
+        logger.warning("%s %s", endpoint, describe_serial(endpoint, server.dialect, change.hazard))
         return
     settings = ", ".join(f"{name} = {value}" for name, value in change.values.items())
     advice = "" if server.dialect.has_set_persist else ". To keep that after a restart, add it to my.cnf"

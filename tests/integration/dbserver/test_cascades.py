@@ -95,10 +95,10 @@ def test_restarted_replica_runs_every_cascade(pool, release):
         assert tables_with_orphans(replica) == []
 
         replica.sql("SET GLOBAL init_replica = 'DO 1'")
-        assert plan_set_up(session, None).keeps_init_replica == has_fault
-        assert not plan_set_up(session, None, overrides=True).statements
+        assert plan_set_up(session, session.dialect).keeps_init_replica == has_fault
+        assert "init_replica" not in plan_set_up(session, session.dialect, overrides=True).values
         replica.sql(f'SET GLOBAL init_replica = "DO 1; {LOAD_CASCADES_IN_APPLIER}"')
-        assert not plan_set_up(session, None).keeps_init_replica
+        assert not plan_set_up(session, session.dialect).keeps_init_replica
 
     # The statement does not stop an applier whose account may not list the tables.
     source.sql("CREATE USER applier", "GRANT REPLICATION_APPLIER, INSERT ON *.* TO applier")

@@ -1,9 +1,11 @@
 """Setting up parallel apply changes only defaults, takes effect on a running replica, and can be taken back."""
 
+import re
 from contextlib import closing
 from functools import partial
 
 import pytest
+from support.commands import run
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.chosen_settings import read_chosen
@@ -13,6 +15,7 @@ from kingbus_node.dbserver.dba.parallel_setup import restore_parallel_apply, run
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import working_settings
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
 from kingbus_node.dbserver.markers import INSTALL_LOCK
@@ -25,7 +28,7 @@ from kingbus_node.dbserver.parallel_apply import (
     WORKERS,
 )
 from kingbus_node.dbserver.parallel_change import plan_end_of_write_sets, plan_set_up, restoring_script
-from kingbus_node.dbserver.parallel_safety import SourceLog
+from kingbus_node.dbserver.parallel_safety import SourceLog, worker_hazard
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies.fill import change_back
@@ -34,7 +37,7 @@ from kingbus_node.util.addresses import Address
 MYSQL_RELEASES = ["mysql-8.0", *(pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.4", "mysql-9.7"))]
 MARIADB_RELEASES = [pytest.param(name, marks=pytest.mark.long) for name in ("mariadb-10.11", "mariadb-11.8")]
 RELEASES = [*MYSQL_RELEASES, *MARIADB_RELEASES]
-ROWS = SourceLog("ROW", "0")
+EARLY, FIXED = Dialect.of("8.4.2"), Dialect.of("8.4.7")
 
 
 class Notes(Observer):
@@ -49,6 +52,10 @@ class Notes(Observer):
 def log_in(server):
     address = Address("127.0.0.1", server.port)
     return closing(DbaSession(Login("root", b""), address, Notes(), job=Job.PREPARE))
+
+
+def safe_source(session):
+    return SourceLog("ROW", "0") if session.dialect.is_mariadb else FIXED
 
 
 def workers_variable(server):
@@ -87,15 +94,15 @@ def test_parallel_apply_is_set_up_and_restored_on_a_running_replica(pool, releas
         cursor.execute("INSERT INTO shop.cart VALUES (1)")
         cursor.execute("INSERT INTO shop.orders (id) SELECT id FROM shop.cart")
         await_rows(replica, 1)
-        script = restoring_script(dialect, plan_set_up(session, ROWS).originals)
+        script = restoring_script(dialect, plan_set_up(session, safe_source(session)).originals)
 
-        set_up_parallel_apply(session, ROWS)
+        set_up_parallel_apply(session, safe_source(session))
 
         found = partial(running_workers, replica)
         wait_until(lambda: found() == wanted_workers(replica), 60, "the workers", found=found)
         assert any("my.cnf" in line for line in session.observer.lines) == dialect.is_mariadb
         assert session.variables().get(DEPENDENCY_TRACKING, "COMMIT_ORDER") == "COMMIT_ORDER"
-        assert not plan_set_up(session, ROWS).statements
+        assert not plan_set_up(session, safe_source(session)).statements
         cursor.execute("INSERT INTO shop.orders (id) SELECT id + 1 FROM shop.cart")
         await_rows(replica, 2)
 
@@ -106,13 +113,13 @@ def test_parallel_apply_is_set_up_and_restored_on_a_running_replica(pool, releas
         await_rows(replica, 3)
 
         # Neither the restoration nor the script counts as the DBA's choice, and a stopped applier stays stopped.
-        set_up_parallel_apply(session, ROWS)
+        set_up_parallel_apply(session, safe_source(session))
         assert session.variables()[workers_variable(replica)] == str(wanted_workers(replica))
         replica.sql(*script)
         assert settings(session) == before
         assert read_channels(session)[0].applying
         replica.sql(dialect.stop_replica(thread="SQL_THREAD"))
-        set_up_parallel_apply(session, ROWS)
+        set_up_parallel_apply(session, safe_source(session))
         assert session.variables()[workers_variable(replica)] == str(wanted_workers(replica))
         (channel,) = read_channels(session)
         assert (channel.receiving, channel.applying) == (True, False)
@@ -141,7 +148,7 @@ def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_
 
     with log_in(server) as session:
         restore(session)
-        assert name in plan_set_up(session, ROWS).values
+        assert name in plan_set_up(session, safe_source(session)).values
 
     server.stop()
     server.options = {**server.options, "slave-parallel-workers" if "9." not in release else name: default}
@@ -149,9 +156,9 @@ def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_
     with log_in(server) as session:
         assert read_chosen(session) == {name}
         restore(session)
-        assert name not in plan_set_up(session, ROWS).values
-        assert plan_set_up(session, ROWS).keeps_few_workers
-        assert name in plan_set_up(session, ROWS, overrides=True).values
+        assert name not in plan_set_up(session, safe_source(session)).values
+        assert plan_set_up(session, safe_source(session)).keeps_few_workers
+        assert name in plan_set_up(session, safe_source(session), overrides=True).values
 
 
 @pytest.mark.parametrize("release", MYSQL_RELEASES)
@@ -159,20 +166,20 @@ def test_values_of_the_dba_outlast_the_set_up_and_its_restoration(pool, release)
     server = pool.server(release)
     with log_in(server) as session, closing(server.connect()) as installer:
         installer.cursor().execute(f"DO GET_LOCK('{INSTALL_LOCK}', 0)")
-        set_up_parallel_apply(session, ROWS)
+        set_up_parallel_apply(session, safe_source(session))
         assert "installing a plugin" in session.observer.lines[0]
         installer.cursor().execute("DO RELEASE_ALL_LOCKS()")
 
         for statement in (f"SET GLOBAL {WORKERS} = 4", f"SET PERSIST {WORKERS} = {MYSQL_WORKERS}"):
             server.sql(statement)
             before = settings(session)
-            assert WORKERS not in plan_set_up(session, ROWS).values
+            assert WORKERS not in plan_set_up(session, safe_source(session)).values
             restore_parallel_apply(session)
             assert settings(session) == before
 
         server.sql(f"SET PERSIST {WORKERS} = 2")
         before = settings(session)
-        run_set_up(session, plan_set_up(session, ROWS, overrides=True))
+        run_set_up(session, plan_set_up(session, safe_source(session), overrides=True))
         if DEPENDENCY_TRACKING in session.variables():  # release 0.5.0 has also set write sets, and they alone end
             tuned = settings(session)
             server.sql(f"SET PERSIST {DEPENDENCY_TRACKING} = 'WRITESET'")
@@ -187,7 +194,31 @@ def test_values_of_the_dba_outlast_the_set_up_and_its_restoration(pool, release)
         restore_parallel_apply(session)
         assert settings(session) == before
 
-        run_set_up(session, plan_set_up(session, ROWS, overrides=True))
+        run_set_up(session, plan_set_up(session, safe_source(session), overrides=True))
         server.sql(f"SET PERSIST {WORKERS} = 64")
         restore_parallel_apply(session)
         assert set(read_persisted(session).values()) == {"64"}  # under both of its names
+
+
+@pytest.mark.parametrize("release", ["mysql-8.4", pytest.param("mysql-9.7", marks=pytest.mark.long)])
+def test_releases_on_the_list_make_an_insert_wait_for_create_table_select(pool, release):
+    source = pool.server(release)
+    source.sql(
+        "CREATE DATABASE d", "CREATE TABLE d.t (id INT PRIMARY KEY) SELECT 1 AS id", "INSERT INTO d.t VALUES (2)"
+    )
+    events = run(source.binaries.binlog, source.data / source.binary_logs()[-1]).stdout
+    *_, (_, creation), (awaited, _) = re.findall(r"last_committed=(\d+)\s+sequence_number=(\d+)", events)
+    with log_in(source) as session:
+        assert (awaited == creation) == (worker_hazard(session.dialect) is None)
+
+        # The number of workers follows the source's release, and then returns to what it was.
+        for own, fast in ((None, MYSQL_WORKERS), (8, 8)):
+            if own:
+                source.sql(f"SET PERSIST {WORKERS} = {own}")
+            before = settings(session)
+            for writer, workers in ((EARLY, 1), (FIXED, fast), (EARLY, 1)):
+                set_up_parallel_apply(session, writer)
+                assert session.variables()[WORKERS] == read_persisted(session)[WORKERS] == str(workers)
+                assert not plan_set_up(session, writer).statements
+            restore_parallel_apply(session)
+            assert settings(session) == before

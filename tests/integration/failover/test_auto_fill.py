@@ -11,7 +11,7 @@ from support.failover.testbed import MARIADB, MYSQL, supervised
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.auto_fill import main
-from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS, MYSQL_WORKERS
+from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, START_FENCED
@@ -57,7 +57,7 @@ class LostVolume:
         self.stage.wait_protected()
         assert self.server.value("SELECT COUNT(*) FROM crm.t") == 1
         assert differences(self.source, self.server) == []
-        workers = MARIADB_THREADS if self.server.flavor is Flavor.MARIADB else MYSQL_WORKERS
+        workers = MARIADB_THREADS if self.server.flavor is Flavor.MARIADB else 1  # more are not safe with 8.4.2
         assert self.server.value("SELECT @@slave_parallel_workers") == workers
 
 

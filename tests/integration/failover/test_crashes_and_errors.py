@@ -30,10 +30,10 @@ def parallel(release):
     return PARALLEL_APPLY[RELEASES[release].flavor]
 
 
-@pytest.mark.long(but="mysql-8.4-False")
+@pytest.mark.long(but="mysql-9.7-False")
 @pytest.mark.parametrize(
     ("release", "is_ordered"),
-    [(MYSQL, False), (MYSQL, True), (MYSQL_8_0, False), (MARIADB, True), ("mariadb-11.8", True)],
+    [("mysql-9.7", False), ("mysql-9.7", True), (MYSQL_8_0, False), (MARIADB, True), ("mariadb-11.8", True)],
 )
 def test_candidate_that_crashed_with_gaps_is_promoted_with_the_sources_rows(begin, release, is_ordered):
     order = {} if is_ordered else {"replica-preserve-commit-order": "OFF"}
@@ -108,7 +108,7 @@ def test_strict_mariadb_candidate_continues_after_the_ddl_that_it_has(begin):
     assert differences(source, candidate) == []
 
 
-@pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
+@pytest.mark.parametrize("release", [pytest.param("mysql-9.7", marks=pytest.mark.long), MARIADB])
 def test_failed_transaction_leaves_a_doubt_if_it_is_skipped_but_not_if_it_is_applied(begin, release):
     stage = begin(release, nodes=1, options=parallel(release))
     source, candidate = stage.servers

@@ -6,7 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.failover.testbed import MARIADB, MYSQL_8_0, channel, follow_advice, send_command, wait_unprotected_reason
+from support.failover.testbed import (
+    MARIADB,
+    MYSQL,
+    MYSQL_8_0,
+    channel,
+    follow_advice,
+    send_command,
+    wait_unprotected_reason,
+)
 from support.killed_commands import Commands
 
 from kingbus_node.binlog.constants import Flavor
@@ -138,3 +146,23 @@ def test_mysql_8_0_that_write_sets_have_stopped_catches_up_as_status_says(begin)
     follow_advice(stage, DOUBT)
     stage.wait_protected()
     assert (candidate.value(f"SELECT @@GLOBAL.{WORKERS}"), differences(source, candidate)) == (MYSQL_WORKERS, [])
+
+
+def test_candidate_of_an_early_8_4_source_gets_one_worker_and_applies_create_table_select(begin):
+    stage = begin(MYSQL, nodes=1, options=PARALLEL_APPLY[Flavor.MYSQL])
+    source, candidate = stage.servers
+    workers = f"SELECT @@GLOBAL.{WORKERS}"
+    wait_until(lambda: candidate.value(workers) == 1, 60, "one worker")
+    assert source.value(workers) == MYSQL_WORKERS
+    assert "upgrade the source to 8.4.7" in tuning_obstacle(stage)
+    tune(stage, candidate)
+
+    candidate.stop()  # the setting must be in place before the leader sees the server again
+    source.sql("CREATE DATABASE shop")
+    for table in (f"shop.t{number}" for number in range(20)):
+        source.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY) SELECT 1 AS id", f"INSERT INTO {table} VALUES (2)")
+    candidate.start()
+    assert candidate.value(workers) == 1
+    wait_caught_up(source, candidate)
+    stage.wait_protected()
+    assert differences(source, candidate) == []

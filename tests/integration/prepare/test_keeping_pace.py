@@ -20,7 +20,7 @@ from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-RELEASES = ["mariadb-10.11", *(pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.0", "mysql-8.4"))]
+RELEASES = ["mariadb-10.11", *(pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.0", "mysql-9.7"))]
 
 
 def settings(server: StockServer) -> dict[str, str]:

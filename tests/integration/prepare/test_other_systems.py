@@ -116,7 +116,7 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
     assert "has a replica" not in output
     node.kill()
     # These are its own, so the script has nothing else to restore.
-    source.restart_with("replica_parallel_workers = 4\ninit_replica = 'DO 0'\n")
+    source.restart_with("replica_parallel_workers = 1\ninit_replica = 'DO 0'\n")
 
     def time_out(*_):
         raise OperationError("a transaction did not end", Reason.BUSY)

@@ -239,6 +239,22 @@ def test_target_is_awaited_and_a_backup_from_before_an_import_is_refused(pool: P
     assert reason(history.restore, server, backup="none") is Reason.POSITION
 
 
+@pytest.mark.parametrize(
+    ("release", "workers"), [("mysql-8.4", 1), pytest.param("mysql-9.7", 4, marks=pytest.mark.long)]
+)
+def test_mysql_replays_create_table_select_in_parallel_only_from_a_fixed_release(pool: Pool, release, workers) -> None:
+    history = ArchivedSource(pool, release)
+    source, server = history.source, pool.server(release)
+    source.sql("CREATE DATABASE app")
+    for table in (f"app.t{number}" for number in range(20)):
+        source.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY) SELECT 1 AS id", f"INSERT INTO {table} VALUES (2)")
+    history.archive()
+    settings = history.restore(server, backup="none", dry_run=True).preparation.working_settings
+    assert settings.get("replica_parallel_workers", "4") == str(workers)
+    history.restore(server, backup="none")
+    assert table_sums(server) == table_sums(source)
+
+
 def test_mariadb_replays_in_parallel_only_what_is_known_to_be_rows(pool: Pool) -> None:
     history = ArchivedSource(pool, "mariadb-10.11")
     source, server = history.source, pool.server("mariadb-10.11")

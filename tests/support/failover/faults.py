@@ -9,8 +9,10 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.parallel_safety import worker_hazard
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
@@ -267,7 +269,8 @@ def _try_promote_to(stage: FailoverEnv, server: Server) -> None:
 def candidate_killed_while_applying(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill a candidate while its parallel workers are busy. Restart it, and switch over to it."""
     candidate = rng.choice([server for server in stage.servers if server is not source])
-    with busy_workers(source, candidate):
+    is_serial = worker_hazard(Dialect(source.flavor, source.binaries.version)) is not None
+    with nullcontext() if is_serial else busy_workers(source, candidate):
         candidate.kill()
     candidate.start()
     promote_with_retry(stage, candidate)

@@ -42,7 +42,7 @@ ENFORCED = SemiSync(
 )
 NO_SEMI_SYNC = replace(ENFORCED, is_enabled=False, is_active=False)
 MYSQL = PolledServer(
-    dialect=Dialect.of("8.4.3"),
+    dialect=Dialect.of("8.4.7"),
     identity=ServerIdentity(2, UUID2),
     access=READ_ONLY,
     semi_sync=NO_SEMI_SYNC,

@@ -101,7 +101,7 @@ SAFE = {
     "mariadb rows, as failover is turned on": mariadb(metadata=Metadata.rows_only.to(RowsOnly("0-1-8", False, 1))),
     "8.0 mixed by commit order": mysql("8.0.33", "MIXED", "COMMIT_ORDER"),
     "fixed 8.0 rows by the DBA's write sets": mysql("8.0.44", "ROW", "WRITESET", own=False),
-    "8.4 mixed": mysql("8.4.2", "MIXED", None),
+    "8.4 mixed": mysql("8.4.7", "MIXED", None),
 }
 UNSAFE = {
     "mariadb mixed": (mariadb("MIXED"), {DB2}),
@@ -181,9 +181,27 @@ def test_status_advises_tuning_only_where_it_is_safe_and_otherwise_says_why(seen
     assert cause in str(replica.tuning_obstacle)
 
 
-@pytest.mark.parametrize(("version", "tracking", "is_slow"), [("8.0.33", "COMMIT_ORDER", True), ("8.4.2", None, False)])
+@pytest.mark.parametrize(("version", "tracking", "is_slow"), [("8.0.33", "COMMIT_ORDER", True), ("8.4.7", None, False)])
 def test_status_says_what_would_allow_write_sets(version, tracking, is_slow):
     assert ("MySQL 8.4" in server_health(mysql(version, "ROW", tracking))[1].tuning_obstacle) == is_slow
+
+
+@pytest.mark.parametrize(
+    ("version", "fixed"),
+    [("8.4.0", "8.4.7"), ("8.4.6", "8.4.7"), ("9.0.1", "9.5.0"), ("9.4.0", "9.5.0")]
+    + [(version, None) for version in ("8.4.7", "8.4.11-log", "9.5.0", "9.7.4", "26.10.0")],
+)
+def test_replica_of_an_early_release_loses_its_workers_and_stays_promotable(version, fixed):
+    seen = mysql(version, "ROW", None)
+    assert (sign(seen), seen.promotable()) == (None, [DB2])
+    assert set(settings_to_end(seen)) == ({DB2} if fixed else set())
+
+    serial = replace(seen.poll(DB2).status, has_few_workers=True, parallel=ParallelState("ROW", workers="1"))
+    seen = replace(seen, polls={**seen.polls, DB2: LastPoll(serial)})
+    health = server_health(seen)[1]
+    assert settings_to_end(seen) == {}
+    assert health.few_workers == (fixed is None)
+    assert f"upgrade the source to {fixed}" in str(health.tuning_obstacle) if fixed else not health.tuning_obstacle
 
 
 def test_own_write_sets_end_without_a_doubt_where_they_were_safe_so_far():

@@ -13,12 +13,12 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.parallel_apply import describe_serial
 from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_restoration, plan_set_up
-from kingbus_node.dbserver.parallel_safety import BACKLOG, SourceLog
+from kingbus_node.dbserver.parallel_safety import BACKLOG, ApplySource
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 
-def set_up_parallel_apply(session: DbaSession, source: SourceLog | None) -> None:
+def set_up_parallel_apply(session: DbaSession, source: ApplySource | None) -> None:
     """Change the settings that the DBA has left at their default, and name the lines that my.cnf needs for them.
 
     A MariaDB server gets no threads for a backlog that may have statements, so call this again once it has caught up.
@@ -52,7 +52,8 @@ def run_set_up(session: DbaSession, change: ParallelChange) -> None:
         session.observer.step(f"{verb} parallel apply on {session.address}")
         change.run(session, partial(session.run, timeout=STOP_TIMEOUT))
     if change.hazard and change.hazard is not BACKLOG:
-        session.observer.note_once(Message(f"{session.address} ", describe_serial(session.address, change.hazard), "."))
+        serial = describe_serial(session.address, session.dialect, change.hazard)
+        session.observer.note_once(Message(f"{session.address} ", serial, "."))
     if change.keeps_few_workers:
         session.observer.note_once(
             Message(

@@ -12,7 +12,7 @@ from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.variables import Variables
-from kingbus_node.dbserver.parallel_apply import THREADS, WORKERS
+from kingbus_node.dbserver.parallel_apply import ONE_WORKER, THREADS, WORKERS
 from kingbus_node.store.source_variables import SourceVariables
 
 Settings = dict[str, str]
@@ -105,7 +105,7 @@ def working_settings(
         wanted["binlog_format"] = "MIXED"
     workers = variables.own_name("replica_parallel_workers")
     if not parallel or (by_position and not session.dialect.keeps_commit_order):  # a position cannot describe gaps
-        wanted[workers] = "0"
+        wanted[workers] = "0" if session.dialect.is_mariadb or not session.dialect.keeps_commit_order else ONE_WORKER
     elif session.dialect.keeps_commit_order:
         wanted[workers] = str(max(_WORKERS, int(variables[workers])))
         wanted |= {"replica_parallel_type": "LOGICAL_CLOCK", "replica_preserve_commit_order": "ON"}

@@ -15,10 +15,12 @@ from kingbus_node.dbserver.parallel_apply import (
     MARIADB_QUEUE,
     MARIADB_THREADS,
     MYSQL_WORKERS,
+    ONE_WORKER,
     QUEUE,
     THREADS,
     WORKERS,
 )
+from kingbus_node.dbserver.parallel_safety import worker_hazard
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
@@ -107,6 +109,8 @@ class FailoverTopology:
     ) -> None:
         """`other_waits`: keys of ``source.failover`` that differ from those of a new cluster."""
         options = {**START_FENCED[binaries.flavor], **PARALLEL_APPLY[binaries.flavor]}
+        if worker_hazard(Dialect(binaries.flavor, binaries.version)):
+            options[WORKERS] = ONE_WORKER
         self.servers = [
             cleanup.enter_context(Server(binaries, directory / name, server_id=number, options=options))
             for number, name in enumerate(("source", "replica"), 1)

@@ -23,7 +23,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.managed.polling import read_boot
-from kingbus_node.dbserver.parallel_safety import SourceLog
+from kingbus_node.dbserver.parallel_safety import ApplySource, apply_source
 from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.copies.follow import position_goal
 from kingbus_node.source.abandoned import with_abandoned
@@ -123,10 +123,10 @@ class ClusterView:
         """Read the state of the cluster's log again."""
         self.state = self.read_state()
 
-    def source_log(self, variables: Mapping[str, str] | None = None) -> SourceLog | None:
-        """Return what decides now whether MariaDB's threads are safe: see `SourceLog.of`."""
+    def source_log(self, variables: Mapping[str, str] | None = None) -> ApplySource | None:
+        """Return what decides now whether parallel apply is safe: see `apply_source`."""
         self.refresh()
-        return SourceLog.of(self.state, variables)
+        return apply_source(self.state, variables)
 
     def find_filtered(self, session: DbaSession) -> Filtered | None:
         """Return the evidence that a server replicates, or has replicated, as a user with a table filter; or None.

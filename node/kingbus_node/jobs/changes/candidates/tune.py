@@ -11,7 +11,7 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.parallel_apply import describe_serial
 from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_set_up
-from kingbus_node.dbserver.parallel_safety import SourceLog
+from kingbus_node.dbserver.parallel_safety import ApplySource
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
@@ -67,13 +67,14 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
     return TuneResult(change.values)
 
 
-def _refuse_unsafe(session: DbaSession, source_log: SourceLog | None, change: ParallelChange) -> None:
+def _refuse_unsafe(session: DbaSession, source_log: ApplySource | None, change: ParallelChange) -> None:
     """Raise OperationError for a MariaDB server whose threads are not known to give the source's rows."""
+    if not session.dialect.is_mariadb:  # it gets one worker where more are not safe, and its other settings
+        return
     if change.hazard:
-        raise OperationError(
-            Message(f"{session.address} ", describe_serial(session.address, change.hazard)), Reason.SETTINGS
-        )
-    if session.dialect.is_mariadb and source_log is None:
+        serial = describe_serial(session.address, session.dialect, change.hazard)
+        raise OperationError(Message(f"{session.address} ", serial), Reason.SETTINGS)
+    if source_log is None:
         raise OperationError(
             "the cluster has not recorded whether the source logs only rows",
             Reason.SETTINGS,

@@ -359,7 +359,8 @@ class _Preparation:
         if note := plan_short_waits(self._files, self._servers, is_new=self._starts_with_failover):
             self._observer.note_once(note)
         self._plan_keys(self._files, keys, reader, admin)
-        row_format.plan_parallel_apply(self._servers, None if self._cluster is None else self._cluster.view)
+        writer = self._external.dialect if self._external else None if self._is_standby else source.dialect
+        row_format.plan_parallel_apply(self._servers, None if self._cluster is None else self._cluster.view, writer)
         self._plan_failover_off(admin)
         self._compare_session_defaults()
         self._describe_rewind(admin)

@@ -19,7 +19,7 @@ from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessi
 from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH
 from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_set_up
-from kingbus_node.dbserver.parallel_safety import FORMAT, SourceLog
+from kingbus_node.dbserver.parallel_safety import FORMAT, ApplySource
 from kingbus_node.util.problems import Text
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
@@ -126,7 +126,7 @@ class ServerPlan:
         if self.variables["sync_binlog"] != "1":
             self._change("sync_binlog", "1")
 
-    def plan_parallel_apply(self, source: SourceLog | None) -> None:
+    def plan_parallel_apply(self, source: ApplySource | None) -> None:
         """Find the settings that let it keep pace. Call this last: they alone are no reason for a restart."""
         with warning_on_refusal(self.session):
             self.parallel = plan_set_up(self.session, source)

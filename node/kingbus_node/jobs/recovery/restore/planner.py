@@ -4,6 +4,7 @@ The planner checks that the server may be written to, lets `choose_data` find th
 returns the kind of plan that fits this data.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 
 from kingbus_node.archive.backups import is_backup_id
@@ -22,7 +23,14 @@ from kingbus_node.dbserver.dba.settings import (
 )
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING
-from kingbus_node.dbserver.parallel_safety import FORMAT, SourceLog, release_hazard, write_set_hazard
+from kingbus_node.dbserver.parallel_safety import (
+    FORMAT,
+    SourceLog,
+    always_tracks_write_sets,
+    release_hazard,
+    worker_hazard,
+    write_set_hazard,
+)
 from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load
 from kingbus_node.jobs.copies.inventory import refuse_foreign
@@ -48,6 +56,7 @@ from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.skipping import gtids_to_skip
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, check_binlogs, find_replay_start
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection
+from kingbus_node.store.errors import PurgedError, RetryLaterError
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 
 
@@ -86,7 +95,7 @@ class RestorePlanner:
         if server.journal.phase is Phase.LOADED:  # otherwise the clone has failed, which the caller reports
             start = find_replay_start(self._restore, server.position(), self._name, replay.skipped)
             replay = replace(replay, start=start)
-        parallel = self._is_safe_in_parallel(replay.start.position)
+        parallel = self._is_safe_in_parallel(replay.start)
         preparation = Preparation(
             unfinished=server.unfinished,
             foreign=plan.preparation.foreign,
@@ -181,7 +190,7 @@ class RestorePlanner:
     def _preparation(self, start: ReplayStart, foreign: list[TableName]) -> Preparation:
         """Return the server's present state, and the settings that it needs for a replay from `start`."""
         variables = self._server.variables
-        parallel = self._is_safe_in_parallel(start.position)
+        parallel = self._is_safe_in_parallel(start)
         return Preparation(
             unfinished=self._server.unfinished,
             foreign=foreign,
@@ -192,9 +201,13 @@ class RestorePlanner:
             ),
         )
 
-    def _is_safe_in_parallel(self, start: ExecutedSet) -> bool:
-        """Return whether workers are known to replay the log exactly from `start` on: see `parallel_safety`."""
+    def _is_safe_in_parallel(self, replay_start: ReplayStart) -> bool:
+        """Return whether workers are known to replay the log exactly from there on: see `parallel_safety`."""
+        start = replay_start.position
         if not isinstance(start, MariadbState):
+            last = Dialect.of(self._whole_log.state.metadata.source.version)
+            if always_tracks_write_sets(last):  # an earlier release may have written a part of the replay
+                return worker_hazard(last) is None and self._source_version_at(replay_start) == last.version_text
             source = self._source_variables()
             values = {} if source is None else source.global_values
             if values.get(DEPENDENCY_TRACKING, "COMMIT_ORDER") == "COMMIT_ORDER":
@@ -206,6 +219,12 @@ class RestorePlanner:
         has_one_domain = sum(start.newest(domain) != last for domain, last in ends.items()) < 2
         has_only_rows = log is not None and log.has_only_rows_after(start)
         return has_one_domain and has_only_rows and release_hazard(self._session.dialect) is None
+
+    def _source_version_at(self, start: ReplayStart) -> str | None:
+        """Return the version of the source that has written the first file of a replay, or None if it is unreadable."""
+        with suppress(PurgedError, RetryLaterError), self._whole_log.open_reader() as reader:
+            return reader.state_after(start.file.start_index).metadata.source.version
+        return None
 
     def _replay_range(self, start: ReplayStart, end: ExecutedSet, skipped: list[str]) -> ReplayRange:
         # The position is a binlog file and offset if the source had no GTIDs at the target.
