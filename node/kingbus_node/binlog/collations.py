@@ -39,6 +39,15 @@ _IDS: Final = {
     "ascii": (11, 65, 3, 69, 10, 82, 32, 64, 37, 73, 92, 93),  # and the character sets that Python lacks
 }
 _CODECS: Final = {number: codec for codec, numbers in _IDS.items() for number in numbers}
+COLLATION_OF: Final = {
+    "armscii8": 32, "ascii": 11, "big5": 1, "binary": BINARY, "cp850": 4, "cp852": 40, "cp866": 36, "cp932": 95,
+    "cp1250": 26, "cp1251": 51, "cp1256": 57, "cp1257": 59, "dec8": 3, "eucjpms": 97, "euckr": 19, "gb2312": 24,
+    "gb18030": 248, "gbk": 28, "geostd8": 92, "greek": 25, "hebrew": 16, "hp8": 6, "keybcs2": 37, "koi8r": 7,
+    "koi8u": 22, "latin1": 8, "latin2": 9, "latin5": 30, "latin7": 41, "macce": 38, "macroman": 39, "sjis": 13,
+    "swe7": 10, "tis620": 18, "ucs2": 35, "ujis": 12, "utf8": 33, "utf8mb3": 33, "utf8mb4": 45, "utf16": 54,
+    "utf16le": 56, "utf32": 60,
+}  # fmt: skip
+"""One collation of each character set."""
 _NO_PAD: Final = range(1024, 2048)  # MariaDB adds 1024 to the id of the collation that pads
 
 

@@ -139,10 +139,15 @@ def _kind(before: object, after: object) -> ChangeKind:
     return ChangeKind.DELETE if after is None else ChangeKind.UPDATE
 
 
+def hides_cascades(event: bytes, flavor: Flavor) -> bool:
+    """Return whether foreign keys may have changed rows with those of a row event, without an event of their own."""
+    flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
+    return not flags & (_NO_FOREIGN_KEY_CHECKS | (_CASCADES_LOGGED if flavor is Flavor.MYSQL else 0))
+
+
 def read_run(table: MappedTable, event: bytes, flavor: Flavor) -> RowRun:
     """Return the changes of a row event. Also raises PartialJsonError."""
-    flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
-    hides = not flags & (_NO_FOREIGN_KEY_CHECKS | (_CASCADES_LOGGED if flavor is Flavor.MYSQL else 0))
+    hides = hides_cascades(event, flavor)
     found = _counter(table.map).split(event)
     if found is None or found.bitmaps[0] != found.bitmaps[-1]:
         table, images = _common_images(table, event)

@@ -77,7 +77,7 @@ _BLOBS: Final = (_T.BLOB, _T.BLOB_COMPRESSED, _T.JSON, _T.GEOMETRY, _T.VECTOR)
 _VARCHARS: Final = (_T.VARCHAR, _T.VARCHAR_COMPRESSED, _T.VAR_STRING)
 _ELEMENT_METADATA: Final[Mapping[int, int]] = {_T.VARCHAR: 3, _T.DECIMAL: 2, **dict.fromkeys(_WITH_FRACTION, 1)}
 
-_NUMERIC: Final = (*INTEGERS, _T.DECIMAL, _T.FLOAT, _T.DOUBLE, _T.YEAR)
+NUMERIC: Final = (*INTEGERS, _T.DECIMAL, _T.FLOAT, _T.DOUBLE, _T.YEAR)
 _WITH_CHARSET: Final = {
     Flavor.MYSQL: (*_VARCHARS, _T.STRING, _T.BLOB, _T.VECTOR),
     Flavor.MARIADB: (*_VARCHARS, _T.STRING, _T.BLOB, _T.BLOB_COMPRESSED, _T.GEOMETRY),
@@ -101,6 +101,7 @@ class Column:
     members: tuple[bytes, ...] = ()  # of an ENUM or a SET, in the column's character set
     width: int = 0  # the bytes of a CHAR or BINARY, whose values are logged without trailing spaces or zeros
     limit: int = field(default=0, compare=False)  # the most bytes of a VARCHAR or VARBINARY
+    has_sign: bool = field(default=False, compare=False)  # or `unsigned` is only a guess
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -110,7 +111,6 @@ class TableMap:
     name: TableName
     columns: tuple[Column, ...]
     nullable: int = 0  # a bit for each column
-    has_signs: bool = False  # or `Column.unsigned` is only a guess
 
     @classmethod
     @functools.lru_cache(maxsize=16)
@@ -127,7 +127,7 @@ class TableMap:
             tag = body.integer(1)
             optional[tag] = body.lenenc_bytes()
         _add_optional(columns, optional, flavor)
-        return cls(name, tuple(columns), nullable, _SIGNEDNESS in optional)
+        return cls(name, tuple(columns), nullable)
 
 
 def mapped_name(definition: bytes) -> TableName:
@@ -184,8 +184,8 @@ def _add_optional(columns: list[Column], optional: Mapping[int, bytes], flavor: 
         return [index for index, column in enumerate(columns) if column.type in types]
 
     signs = "".join(f"{byte:08b}" for byte in optional.get(_SIGNEDNESS, b""))
-    for index, sign in zip(of_types(*_NUMERIC), signs, strict=False):
-        columns[index] = replace(columns[index], unsigned=sign == "1")
+    for index, sign in zip(of_types(*NUMERIC), signs, strict=False):
+        columns[index] = replace(columns[index], unsigned=sign == "1", has_sign=True)
     for indexes, default, listed in (
         (of_types(*_WITH_CHARSET[flavor]), _DEFAULT_CHARSET, _COLUMN_CHARSET),
         (of_types(_T.ENUM, _T.SET), _ENUM_DEFAULT_CHARSET, _ENUM_COLUMN_CHARSET),

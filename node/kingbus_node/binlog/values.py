@@ -1,9 +1,9 @@
 """Decode the values of row events for display, as data that JSON can hold.
 
 Numbers stay numbers, but a DECIMAL is a string, to keep its digits. Times are strings as the server prints them, and a
-TIMESTAMP is in UTC. Bytes that are not text become ``base64:…``. An integer is signed unless the table map says that it
-is not. Formats: "Data Type Storage Requirements" in MySQL's manual, and sql-common/json_binary.h and mysys/my_time.cc
-in its source documentation.
+TIMESTAMP is in UTC. Bytes that are not text become ``base64:…``. Where the table map lacks a sign or a character set
+that matters, `decode_image` shows the possible readings in an object. Formats: "Data Type Storage Requirements" in
+MySQL's manual, and sql-common/json_binary.h and mysys/my_time.cc in its source documentation.
 """
 
 import base64
@@ -28,6 +28,7 @@ type Value = str | int | float | bool | list[Value] | dict[str, Value] | None
 
 _T = ColumnType
 _FRACTIONAL: Final = (_T.TIME2, _T.DATETIME2, _T.TIMESTAMP2)
+STRINGS: Final = (_T.VARCHAR, _T.VAR_STRING, _T.STRING, _T.BLOB, _T.BLOB_COMPRESSED, _T.VARCHAR_COMPRESSED)
 _OPERATIONS: Final = ("replace", "insert", "remove")
 _LITERALS: Final = (None, True, False)
 _LITERAL, _STRING, _OPAQUE = 0x04, 0x0C, 0x0F  # types in binary JSON; 0 to 3 are small and large objects and arrays
@@ -53,10 +54,28 @@ def decode_image(table: TableMap, cells: Sequence[Cell]) -> dict[str, Value]:
         column = table.columns[cell.column]
         name = column.name or f"@{cell.column + 1}"
         try:
-            out[name] = _decode_cell(column, cell)
+            out[name] = _with_doubts(column, cell, _decode_cell(column, cell))
         except (ValueError, LookupError, OverflowError, RecursionError, struct.error) as error:
             raise BinlogError(f"expected a {column.type.name} value in {name} of {table.name}: {error}") from error
     return out
+
+
+def lacks_metadata(column: Column) -> bool:
+    """Return whether the table map leaves open how some of a column's values are to be read."""
+    if column.type in INTEGERS:
+        return not column.has_sign
+    if column.type in (_T.ENUM, _T.SET):
+        return not column.members
+    return column.type in STRINGS and column.collation is None
+
+
+def _with_doubts(column: Column, cell: Cell, value: Value) -> Value:
+    """Return a value, or an object that names the guess on which it rests."""
+    if isinstance(value, int) and value < 0 and lacks_metadata(column):
+        return {"if_signed": value, "if_unsigned": value + (1 << 8 * cell.size)}
+    if isinstance(value, str) and not value.isascii() and lacks_metadata(column):
+        return {"if_utf8": value}
+    return value
 
 
 def _decode_cell(column: Column, cell: Cell) -> Value:

@@ -1,8 +1,11 @@
 """A table's column, as SHOW CREATE TABLE or information_schema describes it."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.binlog.collations import COLLATION_OF
+from kingbus_node.binlog.table_map import Column
+from kingbus_node.binlog.values import STRINGS
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.sql_words import printed_tokens
 
@@ -40,6 +43,14 @@ class TableColumn:
     def is_period(self) -> bool:
         """Whether it says when a row of a system-versioned table was current."""
         return self.formula in ("ROW START", "ROW END")
+
+    def complete(self, logged: Column) -> Column:
+        """Return this column as a table map has it, with the sign and the character set that the map may lack."""
+        if not logged.has_sign:
+            logged = replace(logged, unsigned=self.unsigned, has_sign=True)
+        if logged.type in STRINGS and logged.collation is None:
+            logged = replace(logged, collation=COLLATION_OF.get(self.charset))
+        return logged
 
 
 HIDDEN_PERIOD: Final = (

@@ -67,7 +67,8 @@ def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
     assert [(one["position"], one["end"]) for one in found] == [(row[1], row[4]) for row in shown]
     rows = [row for one in found for row in list(one.get("rows") or [])]  # type: ignore[call-overload]
     values = [[list(part.values()) for part in row.values()] for row in rows]
-    assert values == [[[1, "one"]], [[2, None]], [[2, None], [2, "zwölf"]], [[1, "one"]]]
+    twelve = {"if_utf8": "zwölf"} if chain.source.flavor == "mariadb" else "zwölf"  # its binlog has no character sets
+    assert values == [[[1, "one"]], [[2, None]], [[2, None], [2, twelve]], [[1, "one"]]]
     assert {name for row in rows for part in row.values() for name in part} == {"@1", "@2"}  # as in mysqlbinlog
     later = events_of(chain, file, "--from", str(found[-2]["position"]))
     assert [one["position"] for one in later] == [one["position"] for one in found[-2:]]

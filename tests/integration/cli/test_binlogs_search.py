@@ -17,7 +17,7 @@ from support.testbeds.chain import Chain
 from support.workloads.workload import Workload
 from unit.cli.runner import kingbus
 
-from kingbus_node.binlog.collations import codec_of
+from kingbus_node.binlog.collations import COLLATION_OF, codec_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
@@ -92,11 +92,22 @@ class Searched:
         node = self.chain.node
         self.chain.wait_node()
         wait_archived(node)
-        return ("--admin", f"http://127.0.0.1:{node.admin_port}"), ("--config", str(node.directory / "kingbus.yaml"))
+        admin, config = f"http://127.0.0.1:{node.admin_port}", str(node.directory / "kingbus.yaml")
+        return ("--admin", admin, *self.login("nobody")), ("--config", config)
+
+    def login(self, user):
+        (file := self.chain.node.directory / f"{user}.cnf").write_text(f"[client]\nuser={user}\n")
+        return "--defaults-file", str(file)
+
+    def search_as_root(self, *arguments):
+        """Return the JSON output of a search that can ask the source."""
+        result = kingbus("binlogs", "search", *arguments, *self.inputs()[0][:2], *self.login("root"), "-o", "json")
+        assert (result.exit_code, "cannot read" in result.stderr) == (0, False), (result.stderr, result.exception)
+        return json.loads(result.stdout)
 
     def search(self, *arguments):
         """Return the JSON output, which must be the same for both inputs."""
-        results = [kingbus("binlogs", "search", *arguments, *each, "-o", "json") for each in self.inputs()]
+        results = [kingbus("binlogs", "search", *each, *arguments, "-o", "json") for each in self.inputs()]
         assert [result.exit_code for result in results] == [0, 0], [(each.stderr, each.exception) for each in results]
         cluster, archive = (json.loads(result.stdout) for result in results)
         assert cluster == archive
@@ -211,7 +222,10 @@ def test_rows_show_the_values_of_every_type(searched):
     expected = {"id": 1, **{f"c{number}": shown for number, (_, _, shown) in enumerate(COLUMNS)}}
     expected |= {"j": DOCUMENT_TEXT, "k": "[1, 2]"} if searched.is_mariadb else {"j": DOCUMENT, "k": [1, 2]}
     if searched.is_old:  # it logs no names, signedness, character sets or members
-        expected |= {"c2": -1, "c7": -1, "c11": -1, "c24": 2, "c26": 5, "c29": "base64:AHoAdwD2AGwAZg=="}
+        for name, bits in {"c1": 8, "c2": 8, "c4": 16, "c5": 24, "c7": 32, "c9": 64, "c11": 64}.items():
+            unsigned = expected[name] % (1 << bits)
+            expected[name] = {"if_signed": unsigned - (1 << bits), "if_unsigned": unsigned}
+        expected |= {"c24": 2, "c25": {"if_utf8": expected["c25"]}, "c26": 5, "c29": "base64:AHoAdwD2AGwAZg=="}
         expected |= {"c23": "base64:enf2bGY=", "c27": "base64:lVyOpg==", "c31": "base64:5OA="}
         expected = {f"@{number}": value for number, value in enumerate(expected.values(), 1)}
     assert row == {"values": expected}
@@ -261,7 +275,7 @@ def test_rows_show_the_trailing_zeros_of_binary_values(searched, metadata):
         ("BINARY(4)", "X'ff01'", "base64:/wEAAA=="),
         ("BINARY(255)", "X'01'", "\1" + "\0" * 254),
         ("BINARY(3)", "'a'", "a\0\0" if tells else "a"),
-        ("CHAR(100)", "'ü'", "ü"),
+        ("CHAR(100)", "'ü'", "ü" if tells else {"if_utf8": "ü"}),
         ("CHAR(9) CHARSET latin1", "'ü'", "ü" if tells else "base64:/A=="),
         ("VARBINARY(4)", "X'ff00'", "base64:/wA="),
     ]
@@ -284,6 +298,56 @@ def test_rows_show_the_trailing_zeros_of_binary_values(searched, metadata):
     assert ("binlog_row_metadata" in printed.stderr) is not tells
 
 
+@pytest.mark.long(but="mariadb-10.11")
+def test_values_without_metadata_come_from_the_source_or_are_shown_as_uncertain(searched):
+    least = "NO_LOG" if searched.is_mariadb else "MINIMAL"
+    searched.sql(
+        *([] if searched.is_old else [f"SET GLOBAL binlog_row_metadata = {least}"]),
+        "CREATE DATABASE bare", "USE bare",
+        "CREATE TABLE t (u INT UNSIGNED, s TINYINT, e ENUM('new', 'paid'), m SET('x', 'ü'), l CHAR(9) CHARSET latin1, "
+        "redefined TINYINT UNSIGNED)",
+        "INSERT INTO t VALUES (3000000000, -56, 'paid', 'ü', 'Ã¼', 200)", "DELETE FROM t",
+        "ALTER TABLE t ADD added INT FIRST, MODIFY redefined TINYINT",
+    )  # fmt: skip
+    arguments = "--table", "bare.t", "--type", "delete", "--rows"
+    (asked,), (alone,) = searched.search_as_root(*arguments), searched.search(*arguments)
+    asked, alone = (list(found["changes"][0]["values"].values()) for found in (asked, alone))
+    either = {"if_signed": -56, "if_unsigned": 200}
+    assert asked[:5] == [3000000000, -56, "paid", ["ü"], "Ã¼"]
+    if searched.is_mariadb or searched.is_old:
+        large = {"if_signed": -1294967296, "if_unsigned": 3000000000}
+        assert (asked[5], alone) == (either, [large, either, 2, 2, {"if_utf8": "ü"}, either])
+    else:
+        assert (asked[5], alone) == (200, [3000000000, -56, 2, 2, "Ã¼", 200])
+
+
+@pytest.mark.long(but="mysql-8.4")
+def test_parents_transaction_is_a_possible_match_for_a_cascade(searched):
+    searched.sql(
+        "CREATE DATABASE family", "USE family", "CREATE TABLE p (n INT, id INT PRIMARY KEY)",
+        "CREATE TABLE c (id INT KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE)",
+        "CREATE TABLE g (c INT, FOREIGN KEY (c) REFERENCES c (id) ON DELETE SET NULL)",
+        "INSERT INTO p VALUES (0, 1), (0, 2), (0, 3)", "INSERT INTO c VALUES (1, 1), (2, 2)", "INSERT INTO g VALUE (1)",
+        "UPDATE p SET n = 1", "UPDATE p SET id = 7 WHERE id = 1", "DELETE FROM p WHERE id = 7",
+        "SET foreign_key_checks = 0", "DELETE FROM p WHERE id = 3", "SET foreign_key_checks = 1",
+        "SET binlog_format = STATEMENT", "DELETE FROM p",
+    )  # fmt: skip
+    changing = "--type", "update", "--type", "delete"
+    for each in searched.inputs():
+        assert "cascade has changed are not searched" in kingbus("binlogs", "search", "--table=family.c", *each).stderr
+    if searched.is_old:
+        return
+    children, grandchildren = (searched.search_as_root(f"--table=family.{name}", *changing) for name in "cg")
+    rows = 1 if searched.release == "mysql-9.7" else None  # it logs the rows of a cascade
+    assert summary(children) == [
+        ("family.c", "update", rows),
+        ("family.c", "delete", rows),
+        ("family.c", "delete", None),
+    ]
+    assert summary(grandchildren) == [("family.g", "update", rows), ("family.g", "update", None)]
+    assert [found["gtid"] for found in grandchildren] == [found["gtid"] for found in children[1:]]
+
+
 def test_text_of_every_collation_is_decoded_or_left_alone(searched):
     table = "COLLATION_CHARACTER_SET_APPLICABILITY" if searched.is_mariadb else "COLLATIONS"
     charsets = {}
@@ -292,6 +356,7 @@ def test_text_of_every_collation_is_decoded_or_left_alone(searched):
     del charsets["binary"]
     for charset, codecs in charsets.items():
         (codec,) = codecs
+        assert codec_of(COLLATION_OF[charset]) == codec, charset
         ((stored, shown),) = searched.sql(
             f"SELECT HEX(t), CONVERT(t USING utf8mb4) FROM (SELECT CONVERT('aüčяλאกع表한' USING {charset}) AS t) AS x"
         )
@@ -340,7 +405,7 @@ def test_time_range_agrees_with_find(searched):
     assert searched.search("--table", "timed.t", "--time", times[1], "--until", times[3]) == every[1:3]
     assert searched.search("--table", "timed.t", "--type", "insert", "--until", times[1]) == every[:1]
     assert searched.search("--time", f"@{every[-1]['time'] + 1000:.0f}") == []
-    found = json.loads(kingbus("binlogs", "find", "--time", times[2], "-o", "json", *searched.inputs()[0]).stdout)
+    found = json.loads(kingbus("binlogs", "find", "--time", times[2], "-o", "json", *searched.inputs()[0][:2]).stdout)
     assert (found["gtid"], found["position"]) == (every[2]["gtid"], every[2]["position"])
 
 

@@ -18,6 +18,7 @@ class RecoveryHint(Enum):
     UNDO = auto()  # the binlog has its rows
     UNDO_REMOVAL_WITH_SPARE = auto()  # a DROP or a TRUNCATE
     UNDO_STATEMENT_WITH_SPARE = auto()  # rows were changed in statement format
+    UNDO_CASCADE_WITH_SPARE = auto()  # a foreign key may have changed rows
     RESTORE_BEFORE_GTID = auto()  # other DDL, which no undo takes back
     RESTORE_UNTIL_POSITION = auto()  # such DDL without a GTID
 
@@ -33,6 +34,9 @@ class RecoveryHint(Enum):
             case RecoveryHint.UNDO_STATEMENT_WITH_SPARE:
                 purpose = "To take a statement back, with a backup and an empty server"
                 command = suggest("binlogs undo", *selection, "--spare", "HOST:PORT")
+            case RecoveryHint.UNDO_CASCADE_WITH_SPARE:
+                purpose = "To take a cascade back, with a backup and an empty server"
+                command = suggest("binlogs undo", *selection, "--spare", "HOST:PORT")
             case RecoveryHint.RESTORE_BEFORE_GTID:
                 purpose = "To get a table as it was before DDL"
                 command = suggest("restore", "--into", "HOST:PORT", "--table", "TABLE", "--before-gtid", *selection)
@@ -46,6 +50,8 @@ class RecoveryHint(Enum):
 
 def recovery_hint(match: Match) -> RecoveryHint | None:
     """Return the way to recover from a transaction, if one is known."""
+    if any(change.parent for change in match.changes):
+        return RecoveryHint.UNDO_CASCADE_WITH_SPARE
     if all(change.rows for change in match.changes):
         return RecoveryHint.UNDO
     ddl = [change.statement or "" for change in match.changes if change.kind is ChangeKind.DDL]

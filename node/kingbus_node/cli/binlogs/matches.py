@@ -1,24 +1,27 @@
 """Prints the matches of ``kingbus binlogs search`` as they are found: there may be more than memory holds."""
 
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Final, TextIO
 
 from kingbus_node.binlog.commit_time import SECOND, CommitTime
+from kingbus_node.binlog.values import Value
 from kingbus_node.cli.output import as_json, escaped
 from kingbus_node.jobs.recovery.search.model import Change, Match
-from kingbus_node.jobs.recovery.search.spool import Spool
 
 _HEADING: Final = ("TIME", "GTID", "FILE", "POSITION", "TABLE", "KIND", "ROWS", "DETAILS")
 _SPARE: Final = (0, 1, 0, 3, 4, 2, 2, 0)  # room for later lines, whose cells may be wider than those of the first
 _STATEMENT_WIDTH: Final = 80
 
+type Rows = Callable[[Match, Change], Iterator[dict[str, Value]]]
+
 
 class TablePrinter:
-    """Prints one line for each change. With a `spool`, its rows follow as JSON, indented."""
+    """Prints one line for each change. With `rows`, those follow as JSON, indented."""
 
-    def __init__(self, out: TextIO, spool: Spool | None) -> None:
+    def __init__(self, out: TextIO, rows: Rows | None) -> None:
         self._out = out
-        self._spool = spool
+        self._rows = rows
         self._widths: list[int] = []
 
     def print(self, match: Match) -> None:
@@ -32,7 +35,7 @@ class TablePrinter:
                 ]
                 self._line(_HEADING)
             self._line(cells)
-            for row in self._spool.rows(change.kept, change.columns) if self._spool else ():
+            for row in self._rows(match, change) if self._rows else ():
                 self._out.write(f"    {as_json(row)}\n")
 
     def _line(self, cells: tuple[str, ...]) -> None:
@@ -44,11 +47,11 @@ class TablePrinter:
 
 
 class JsonPrinter:
-    """Prints one array, with an object for each change. With a `spool`, the object has the rows in ``changes``."""
+    """Prints one array, with an object for each change. With `rows`, the object has those in ``changes``."""
 
-    def __init__(self, out: TextIO, spool: Spool | None) -> None:
+    def __init__(self, out: TextIO, rows: Rows | None) -> None:
         self._out = out
-        self._spool = spool
+        self._rows = rows
         self._count = 0
 
     def print(self, match: Match) -> None:
@@ -67,9 +70,9 @@ class JsonPrinter:
             }
             self._out.write(f"{',' if self._count else '['}\n  {as_json(fields).removesuffix('}')}")
             self._count += 1
-            if self._spool:
+            if self._rows:
                 self._out.write(', "changes": [')
-                for number, row in enumerate(self._spool.rows(change.kept, change.columns)):
+                for number, row in enumerate(self._rows(match, change)):
                     self._out.write(f"{',' if number else ''}\n    {as_json(row)}")
                 self._out.write("\n  ]")
             self._out.write("}")

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
@@ -93,7 +94,8 @@ def search(
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
 
-    If the binlog lacks the names of columns, --column logs in to the source to read them.
+    The command logs in to the source for what the binlog lacks: foreign keys, and the names and types of columns. Only
+    --column fails without that.
     """
     option = _archive_option(job, from_archive=from_archive)
     if option:
@@ -102,11 +104,7 @@ def search(
     with needs_node_extra():
         from kingbus_node.jobs.recovery.search.job import SearchRequest
         from kingbus_node.jobs.recovery.search.spool import Spool
-
-        if columns:
-            from kingbus_node.jobs.recovery.undo.column_search import search_columns as begin_search
-        else:
-            from kingbus_node.jobs.recovery.search.job import search_binlogs as begin_search
+        from kingbus_node.jobs.recovery.undo.source_search import search_binlogs
     try:
         with (
             job.running() as context,
@@ -114,7 +112,7 @@ def search(
             closing(Spool()) if rows else nullcontext() as spool,
         ):
             request = SearchRequest(criteria, bool(option), spool, source)
-            result = begin_search(context, request)
+            result = search_binlogs(context, request)
             printed = _print_found(request, result, form)
     except click.ClickException as error:
         if isinstance(error.__cause__, BrokenPipeError):
@@ -175,7 +173,8 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> _Pr
     matches = 0
     gaps = 0
     hints = {}
-    with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, request.spool)) as printer:
+    rows = None if request.spool is None else partial(result.rows, request.spool)
+    with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, rows)) as printer:
         for found in result.found:
             if isinstance(found, Match):
                 printer.print(found)
@@ -186,7 +185,7 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> _Pr
                 _tell(Message("Gap: ", found.reason))
                 gaps += 1
             else:
-                _tell(f"Note: {found.text}")
+                _tell(Message("Note: ", found.text))
     return _Printed(matches, gaps, hints)
 
 

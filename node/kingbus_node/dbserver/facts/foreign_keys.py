@@ -4,8 +4,9 @@ InnoDB's own list of foreign keys is read, because MariaDB's other lists open ev
 tables or two keys apart. A key then counts for both tables, and its columns or its own table are unknown.
 """
 
+import re
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
@@ -14,6 +15,7 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.queries import Queries, Row
 
 _ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
+_DELETE_SETS_NULL: Final = 0x2
 _RESTRICTING: Final = ("RESTRICT", "NO ACTION")
 _LISTED_LENGTH: Final = 193
 """The characters after which MariaDB's list cuts a name. In a file's name, a Chinese character takes five."""
@@ -25,6 +27,7 @@ class CascadingKey:
     referenced: tuple[str, ...]  # the columns that it refers to, in lower case; none if they are unknown
     on_delete: bool
     on_update: bool
+    delete_sets_null: bool = field(default=False, kw_only=True)  # only `read_cascading_keys` tells
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +59,24 @@ def read_cascading_keys(server: Queries, parent: TableName) -> tuple[CascadingKe
             referenced=_referenced_columns(server, view, str(key), int(count or 0)),
             on_delete=bool(int(actions or 0) & _ON_DELETE),
             on_update=bool(int(actions or 0) & _ON_UPDATE),
+            delete_sets_null=bool(int(actions or 0) & _DELETE_SETS_NULL),
         )
         for key, child, count, actions in rows
     )
+
+
+class CascadingParents:
+    """Rules most tables out with one query, where `read_cascading_keys` would scan a catalogue for each."""
+
+    def __init__(self, server: Queries) -> None:
+        view = "INNODB_FOREIGN" if server.dialect.has_data_dictionary else "INNODB_SYS_FOREIGN"
+        rows = server.query(f"SELECT REF_NAME FROM information_schema.{view} WHERE TYPE & {_ON_DELETE | _ON_UPDATE}")
+        self._listed = {str(name).replace("@@@", "").lower() for (name,) in rows}
+
+    def may_include(self, table: TableName) -> bool:
+        name = f"{table.database}/{table.table}".lower()
+        is_plain = re.fullmatch(r"\w+/\w+", name, re.ASCII)  # the list may encode other characters
+        return name in self._listed if is_plain else bool(self._listed)
 
 
 def read_foreign_keys(server: Queries, tables: Collection[TableName], *, may_list: bool) -> list[ForeignKey]:

@@ -20,7 +20,7 @@ from kingbus_node.binlog.rows import ROW_EVENTS, Cell, Row, read_rows
 from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ChangeKind, TableName
-from kingbus_node.binlog.values import decode_row
+from kingbus_node.binlog.values import decode_image
 from kingbus_node.binlog.walk import Chunks, LoggedEvent, walk_events
 from kingbus_node.dbserver.facts.tables import TableDefinition
 
@@ -330,12 +330,12 @@ def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
     for number in table.key:
         cell = image[number]
         column = known[number] if number < len(known) else None
+        logged = mapped.columns[number]
+        alone = TableMap(mapped.name, (column.complete(logged) if column else logged,))
         try:
-            value = next(iter(dict(decode_row(mapped, Row(None, [cell]))["values"]).values()))  # type: ignore[arg-type]
+            (value,) = decode_image(alone, [cell._replace(column=0)]).values()
         except BinlogError:
             value = (cell.data or b"").hex()
-        if isinstance(value, int) and value < 0 and column is not None and column.unsigned:
-            value += 1 << 8 * cell.size  # the binlog may not say that it is unsigned
         parts.append(f"{column.name if column else f'@{number + 1}'} = {json.dumps(value, ensure_ascii=False)}")
     text = ", ".join(parts)
     return text if len(text) <= _KEY_CHARACTERS else f"{text[:_KEY_CHARACTERS]}…"

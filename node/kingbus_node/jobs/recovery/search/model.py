@@ -63,6 +63,7 @@ class Change:
     note: str | None = None  # why `rows` is unknown, if not for that reason
     kept: array[int] = field(default_factory=lambda: array("Q"))  # its events in a `spool.Spool`
     columns: frozenset[int] | None = None  # only the rows count in which one of these has changed
+    parent: TableName | None = None  # the change is only possible, by a foreign key's cascade from this table
 
 
 class Match(NamedTuple):
@@ -84,5 +85,5 @@ class Match(NamedTuple):
 class Note(NamedTuple):
     """Something that the user should know about the matches."""
 
-    text: str
+    text: Text
     rolled_back: str = ""  # the name of the match, if the note says that it never took effect

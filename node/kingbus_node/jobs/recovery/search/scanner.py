@@ -27,6 +27,7 @@ from kingbus_node.binlog.constants import (
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import XaPrepare, gtid_text, parse_incident
 from kingbus_node.binlog.fragments import Fragments
+from kingbus_node.binlog.invert import hides_cascades
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter, read_rows
 from kingbus_node.binlog.scan import Bools, Ints, gather
@@ -34,6 +35,7 @@ from kingbus_node.binlog.statements import is_begin_or_commit
 from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, end_position, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.jobs.recovery.search.cascades import Cascade, CascadeFinder
 from kingbus_node.jobs.recovery.search.columns import MAX_COMPARED, ColumnFilter, changes_columns
 from kingbus_node.jobs.recovery.search.model import Change, Criteria, Gap, IncompleteError, Match, Note, Run
 from kingbus_node.jobs.recovery.search.spool import Spool
@@ -69,10 +71,11 @@ type Watcher = Callable[[Statement, str, FilePosition], None]
 
 @dataclass(slots=True)
 class _Table:
-    """A table that meets the criteria."""
+    """A table that meets the criteria (`is_wanted`), or whose changes may cascade to one that does."""
 
     name: TableName
     definition: bytes
+    is_wanted: bool
     counter: RowCounter | None = None
 
 
@@ -83,7 +86,7 @@ class _Transaction:
     event: bytes  # its GTID event
     position: int
     tables: dict[bytes, _Table] = field(default_factory=dict)  # by table id
-    changes: dict[tuple[TableName, ChangeKind], Change] = field(default_factory=dict)
+    changes: dict[tuple[TableName, ChangeKind, TableName | None], Change] = field(default_factory=dict)
     xid: tuple[str, str, int] | None = None  # if it is an XA PREPARE
     has_gap: bool = False  # one of its events could not be read
 
@@ -92,7 +95,12 @@ class Scanner:
     """Scans runs in the order of the log. A match's events are in `spool` until the next result is requested."""
 
     def __init__(
-        self, criteria: Criteria, spool: Spool | None, watch: Watcher | None = None, columns: ColumnFilter | None = None
+        self,
+        criteria: Criteria,
+        spool: Spool | None,
+        watch: Watcher | None = None,
+        columns: ColumnFilter | None = None,
+        cascades: CascadeFinder | None = None,
     ) -> None:
         """`watch` is shown the statements of all transactions, matching or not. It may miss BEGIN and COMMIT."""
         self.scanned = 0  # bytes
@@ -101,7 +109,12 @@ class Scanner:
         self._columns = columns
         self._criteria = criteria
         self._spool = spool
-        self._skipped = _WITHOUT_CHANGES | {code for code, kind in ROW_EVENTS.items() if kind not in criteria.kinds}
+        self._cascades = cascades
+        kinds = set(criteria.kinds)
+        if cascades is not None and ChangeKind.UPDATE in kinds:
+            kinds.add(ChangeKind.DELETE)  # for ON DELETE SET NULL
+        self._cascading = () if cascades is None else kinds & {ChangeKind.UPDATE, ChangeKind.DELETE}
+        self._skipped = _WITHOUT_CHANGES | {code for code, kind in ROW_EVENTS.items() if kind not in kinds}
         self._roles = np.full(256, _OTHER, np.uint8)
         self._roles[list(GTID_EVENTS)] = _GTID
         self._roles[_TABLE_MAP] = _MAP
@@ -224,9 +237,14 @@ class Scanner:
         return is_wanted
 
     def _wanted_table(self, definition: bytes) -> _Table | None:
-        """Return the table of a table map, or None if it does not meet the criteria."""
+        """Return the table of a table map, or None if its changes cannot lead to a match."""
         name = mapped_name(definition)
-        return _Table(name, definition) if self._wants(name) else None
+        is_wanted = self._wants(name)
+        is_parent = any(self._caused_by(name, kind) for kind in self._cascading)
+        return _Table(name, definition, is_wanted) if is_wanted or is_parent else None
+
+    def _caused_by(self, table: TableName, kind: ChangeKind) -> list[Cascade]:
+        return self._cascades.caused_by(table, kind) if self._cascades and kind in self._cascading else []
 
     def _handle(self, event: bytes) -> None:
         """Take in an event without its checksum, other than a GTID event."""
@@ -321,15 +339,38 @@ class Scanner:
             self._results.append(Gap(f"the transaction at {self._file}:{txn.position} has {what}"))
 
     def _handle_rows(self, txn: _Transaction, event: bytes, size: int, large: Reader | None) -> None:
-        """Count a row event, and keep it in the spool, which exists if the user wants to see the rows.
-
-        For an event that is too large for memory, `large` streams it, and `event` is only its start.
-        """
+        """Take in a row event. If it is too large for memory, `large` streams it, and `event` is only its start."""
         table = txn.tables.get(event[TABLE_ID])
         kind = ROW_EVENTS[event[4]]
         if table is None:
             return
-        change = self._change(txn, table.name, kind)
+        if table.is_wanted and kind in self._criteria.kinds:
+            self._count_rows(txn, table, event, size, large)
+        for cascade in self._caused_by(table.name, kind):
+            is_known = (cascade.table, cascade.kind, table.name) in txn.changes
+            if is_known or not hides_cascades(event, self._flavor):
+                continue
+            if kind is ChangeKind.DELETE or large is not None or self._updates_key(table, event, cascade):
+                self._add_cascade(txn, cascade, table.name)
+
+    def _updates_key(self, table: _Table, event: bytes, cascade: Cascade) -> bool:
+        """Return whether an event may have changed the columns that a foreign key refers to."""
+        assert self._cascades is not None
+        try:
+            mapped = TableMap.parse(table.definition, self._flavor)
+            positions = self._cascades.positions(mapped, cascade)
+            rows = read_rows(mapped, Reader([event]), MAX_COMPARED)
+            return positions is None or any(changes_columns(row, positions) for row in rows)
+        except BinlogError:
+            return True
+
+    def _add_cascade(self, txn: _Transaction, cascade: Cascade, parent: TableName) -> None:
+        change = Change(cascade.table, cascade.kind, None, note=f"possibly, by a cascade from {parent}", parent=parent)
+        txn.changes.setdefault((cascade.table, cascade.kind, parent), change)
+
+    def _count_rows(self, txn: _Transaction, table: _Table, event: bytes, size: int, large: Reader | None) -> None:
+        """Count a row event, and keep it in the spool, which exists if the user wants to see the rows."""
+        change = self._change(txn, table.name, ROW_EVENTS[event[4]])
         if self._spool is not None:
             key = self._spool.add(table.definition, self._flavor, size, [event] if large is None else large.rest())
             change.kept.append(key)
@@ -363,6 +404,8 @@ class Scanner:
         if ended := _XA_END.match(statement.data):
             self._end_xa(txn, ended, statement)
         for table, kinds in changed_tables(statement):
+            for cascade in (cascade for kind in kinds for cascade in self._caused_by(table, kind)):
+                self._add_cascade(txn, cascade, table)
             # A statement may make several kinds of change, the likeliest first. It counts as the first that is wanted.
             kind = next((kind for kind in kinds if kind in self._criteria.kinds), None)
             if kind is not None and self._wants(table):
@@ -397,7 +440,8 @@ class Scanner:
 
     def _change(self, txn: _Transaction, table: TableName, kind: ChangeKind) -> Change:
         """Return the transaction's change of one kind to a table, and add it if it is the first."""
-        return txn.changes.get((table, kind)) or txn.changes.setdefault((table, kind), Change(table, kind))
+        key = table, kind, None
+        return txn.changes.get(key) or txn.changes.setdefault(key, Change(table, kind))
 
     def _finish(self) -> Iterator[Match | Gap | Note]:
         """End the current transaction. Yield it if it matches, and then the gaps and notes that were found in it."""

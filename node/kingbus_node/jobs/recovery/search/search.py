@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kingbus_node.binlog.commit_time import SECOND, CommitTime
+from kingbus_node.jobs.recovery.search.cascades import CascadeFinder
 from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match, Note, Run
 from kingbus_node.jobs.recovery.search.scanner import Scanner, Watcher
@@ -26,13 +27,14 @@ class Search:
         spool: Spool | None = None,
         *,
         columns: ColumnFilter | None = None,
+        cascades: CascadeFinder | None = None,
         watch: Watcher | None = None,
         tick: Callable[[], None] = lambda: None,
     ) -> None:
         """With a `spool`, the events of each match are in it until the next result is requested."""
         self._criteria = criteria
         self._tick = tick
-        self._scanner = Scanner(criteria, spool, watch, columns)
+        self._scanner = Scanner(criteria, spool, watch, columns, cascades)
         self.first: int | None = None
         self.last: int | None = None
 

@@ -2,7 +2,7 @@
 
 import struct
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
@@ -50,15 +50,20 @@ class Spool:
         chunks = (self._file.read(min(CHUNK, size - at)) for at in range(0, size, CHUNK))
         return definition, Flavor.MARIADB if mariadb else Flavor.MYSQL, Reader(chunks)
 
-    def rows(self, keys: Iterable[int], columns: frozenset[int] | None = None) -> Iterator[dict[str, Value]]:
+    def rows(
+        self,
+        keys: Iterable[int],
+        columns: frozenset[int] | None = None,
+        describe: Callable[[TableMap], TableMap] = lambda table: table,
+    ) -> Iterator[dict[str, Value]]:
         """Yield the decoded rows of events. A statement becomes ``statement``, and a failure to decode ``error``.
-        With `columns`, yield only the updates that have changed one of them.
+        With `columns`, yield only the updates that have changed one of them. `describe` completes a table map.
         """
         for key in keys:
             definition, flavor, event = self.event(key)
             try:
                 if definition:
-                    yield from self._decode(TableMap.parse(definition, flavor), event, columns)
+                    yield from self._decode(describe(TableMap.parse(definition, flavor)), event, columns)
                 else:
                     statement = Statement.read(event)
                     yield {"statement": f"{statement.text}…" if statement.truncated else statement.text}

@@ -6,6 +6,7 @@ from functools import cache, lru_cache
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement, changed_tables
+from kingbus_node.binlog.collations import COLLATION_OF
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_map import TableMap
 from kingbus_node.binlog.table_names import ChangeKind, TableName
@@ -16,6 +17,7 @@ from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.migrations.table import Conversion, PresentTable
+from kingbus_node.jobs.recovery.undo.migrations.types import LOST
 from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError
 
 _CACHED_TABLES: Final = 256
@@ -38,6 +40,7 @@ class SourceColumns:
         self._has_gap = False
         self._history = lru_cache(_CACHED_TABLES)(self._find_history)
         self._present = lru_cache(_CACHED_TABLES)(self._read_present)
+        self._described = lru_cache(_CACHED_TABLES)(self._find_described)
         self._logged = lru_cache(_CACHED_TABLES)(self._find_logged)
 
     def read_ddl(self, binlogs: Iterable[Run | Gap], tick: Callable[[], None] = lambda: None) -> None:
@@ -68,6 +71,12 @@ class SourceColumns:
             return None
         return self._logged(table, len(self._later(table.name, place)))
 
+    def described(self, table: TableMap, place: FilePosition) -> TableMap:
+        """Return a table map with the signs, character sets and members of the columns that are the same now."""
+        if self.present(table.name, place) is None:
+            return table
+        return self._described(table, len(self._later(table.name, place)))
+
     def _watch(self, statement: Statement, _name: str, place: FilePosition) -> None:
         """Keep a statement if it is DDL on a table that the search wants."""
         changes = changed_tables(statement)
@@ -95,13 +104,30 @@ class SourceColumns:
         # There is no definition if the table no longer exists, or is a view.
         return None if definition is None else tuple(column.name for column in definition.columns)
 
+    def _migrations(self, table: TableName, later: int) -> list[Migration]:
+        history = self._history(table)
+        return [migration for _, migration in history[len(history) - later :] if migration]
+
+    def _find_described(self, table: TableMap, later: int) -> TableMap:
+        try:
+            present = PresentTable(self._server(), table.name)
+            unchanged = Conversion(present, self._migrations(table.name, later), table).unchanged
+        except UncertainError:
+            return table
+        columns = list(table.columns)
+        for old, now in unchanged.items():
+            column = present.columns[now].complete(columns[old])
+            members = present.types[now].members
+            if members and not column.members and not any(LOST in member for member in members):
+                column = replace(column, members=tuple(map(str.encode, members)), collation=COLLATION_OF["utf8mb4"])
+            columns[old] = column
+        return replace(table, columns=tuple(columns))
+
     def _find_logged(self, table: TableMap, later: int) -> tuple[str, ...] | None:
         """Name the columns of a table map by tracing the present ones back through the last `later` migrations.
 
         A column that those have dropped gets ''. Return None if the result is not certain.
         """
-        history = self._history(table.name)
-        migrations = [migration for _, migration in history[len(history) - later :] if migration]
         try:
             present = PresentTable(self._server(), table.name)
         except UncertainError:
@@ -110,7 +136,7 @@ class SourceColumns:
             unaltered = None if later else self._present(table.name)
             return unaltered if unaltered and len(unaltered) == len(table.columns) else None
         try:
-            sources = Conversion(present, migrations, table).sources
+            sources = Conversion(present, self._migrations(table.name, later), table).sources
         except UncertainError:
             return None
         # `sources` has the old position of each present column, or None for one that was added since.

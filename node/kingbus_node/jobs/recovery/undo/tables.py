@@ -86,7 +86,7 @@ class UndoTable:
     def decode(self, mapped: MappedTable, image: bytes) -> dict[str, Value]:
         """Return a row's values by their columns' names, for display."""
         named = zip(mapped.map.columns, self.matched.definition.columns, strict=False)  # without hidden columns
-        columns = tuple(replace(logged, name=own.name, unsigned=own.unsigned) for logged, own in named)
+        columns = tuple(replace(own.complete(logged), name=own.name) for logged, own in named)
         # MariaDB logs a hidden column after the others for each unique key on long values.
         cells = [cell for cell in read_image(mapped.columns, image) if cell.column < len(columns)]
         return decode_image(TableMap(self.name, columns), cells)

@@ -122,6 +122,12 @@ class Conversion:
         pairs = zip(self._table.columns, self.sources, strict=True)
         return [column.name for column, source in pairs if source is None and not column.formula]
 
+    @property
+    def unchanged(self) -> dict[int, int]:
+        """The present position of each old column that no migration has redefined, by its old position."""
+        pairs = enumerate(zip(self.sources, self._lineages, strict=True))
+        return {source: at for at, (source, lineage) in pairs if source is not None and not lineage.steps}
+
     def convert(self, run: RowRun) -> RowRun:
         """Return changes with the images that they would have in the present table."""
         table = self._table

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.build import lenenc_int
 from kingbus_node.binlog.collations import codec_of
-from kingbus_node.binlog.table_map import INTEGERS, ColumnType, TableMap
+from kingbus_node.binlog.table_map import INTEGERS, NUMERIC, ColumnType, TableMap
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 from kingbus_node.dbserver.columns import TableColumn
@@ -168,7 +168,7 @@ def logged_type(table: TableMap, position: int, charsets: Charsets) -> DataType:
         column.prefix if column.type is _T.BLOB else column.width or column.limit or column.precision,
         column.scale,
         charsets.of_collation.get(column.collation or 0),
-        unsigned=column.unsigned if table.has_signs else None,
+        unsigned=column.unsigned if column.has_sign or column.type not in NUMERIC else None,
         members=tuple(member.decode(codec_of(column.collation), "replace") for member in column.members) or None,
         is_nullable=bool(table.nullable >> position & 1),
     )
