@@ -1,6 +1,7 @@
 """An object that cannot simply be created again is copied exactly, or is named while the rest is restored."""
 
 import json
+import re
 from contextlib import closing
 from unittest import mock
 
@@ -8,12 +9,14 @@ import pytest
 from support.commands import run
 from support.errors import refused
 from support.jobs.adding_replicas import Shop, reason_of
+from support.random_data.dice import NAMED_ZONE, install_named_zone
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import ClientProgram, Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.sql_dump.session import to_bytes
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.jobs.copies import fill
@@ -100,7 +103,7 @@ def load(server, chunks, connections=0):
         session.lock()
         end_earlier_load(session, session.tick)
         program = ClientProgram.find(str(client))
-        return load_dump(session, program, map(str.encode, chunks), None, lambda _: None, connections)
+        return load_dump(session, program, map(to_bytes, chunks), None, lambda _: None, connections)
 
 
 def has_last_table(server):
@@ -159,6 +162,73 @@ def test_replica_is_added_in_spite_of_a_refusal_and_an_unreadable_view(shop, poo
     shop.source.sql("INSERT INTO odd.stock (n) VALUES (11)")
     wait_caught_up(shop.source, server)
     assert [n for (n,) in server.sql("SELECT n FROM odd.stock")] == ([7, 9, 11] if shop.is_mysql else [1, 7, 9, 11])
+
+
+def dump_text(server):
+    with Dump(Login("root"), Address("127.0.0.1", server.port)) as dump:
+        return b"".join(dump.chunks(1 << 20))
+
+
+@pytest.mark.parametrize("tool", ["kingbus", pytest.param("mariadb-dump", marks=pytest.mark.long)])
+def test_current_rows_and_history_arrive_on_a_server_whose_time_ends_later(pool, tool):
+    old, new = pool.server("mariadb-10.11"), pool.server("mariadb-11.8")
+    old.sql(
+        *("CREATE DATABASE odd", "USE odd", "SET GLOBAL time_zone = '+09:00'", "SET time_zone = '+09:00'"),
+        "CREATE TABLE hidden (id INT PRIMARY KEY, note LONGTEXT, at TIMESTAMP(6) NULL) WITH SYSTEM VERSIONING",
+        (
+            "CREATE TABLE named (id INT PRIMARY KEY, ends TIMESTAMP(6) AS ROW END, begins TIMESTAMP(6) AS ROW START, "
+            "note LONGTEXT, at TIMESTAMP(6) NULL, day DATE AS (DATE(at)) STORED, "
+            "PERIOD FOR SYSTEM_TIME (begins, ends)) WITH SYSTEM VERSIONING"
+        ),
+        "CREATE TABLE plain CHARSET utf8mb4 SELECT CONVERT('a' USING utf8mb4) a",
+    )
+    queries = ["SELECT COLLATION(a) FROM odd.plain"]
+    for table in ("odd.hidden", "odd.named"):
+        old.sql(
+            "SET time_zone = '+09:00'",
+            f"INSERT INTO {table} (id, note) VALUES (1, 'a,''2038-01-19 03:14:07.999999'')'), (2, REPEAT('a', 3e6))",
+            f"UPDATE {table} SET at = FROM_UNIXTIME(2147483647.999999) WHERE id = 1",
+        )
+        query = f"SELECT id, CRC32(note), UNIX_TIMESTAMP(at) FROM {table} {{}} ORDER BY 1, 3"
+        queries += [query.format(""), query.format("FOR SYSTEM_TIME ALL")]
+    options = ["--no-defaults", "-h127.0.0.1", f"-P{old.port}", "-uroot", "--dump-history", "-RB", "odd"]
+    sql = dump_text(old) if tool == "kingbus" else run(old.binaries.dump, *options, text=False).stdout
+    sql = sql.replace(b" COLLATE=utf8mb4_general_ci", b"")  # earlier versions do not show a default collation
+    assert load(new, [sql.decode(errors="surrogateescape")]) == []
+    assert [new.sql(query) for query in queries] == [old.sql(query) for query in queries]
+
+
+@pytest.mark.long
+def test_table_of_mysql_5_7_keeps_its_default_collation(pool):
+    old, new = pool.server("mysql-5.7"), pool.server("mysql-9.7")
+    old.sql("CREATE DATABASE odd", "CREATE TABLE odd.t (a CHAR(1)) CHARSET utf8mb4", "INSERT INTO odd.t VALUES ('a')")
+    options = ["--no-defaults", "-h127.0.0.1", f"-P{old.port}", "-uroot", "--set-gtid-purged=OFF", "-B", "odd"]
+    assert load(new, [run(old.binaries.dump, *options).stdout]) == []
+    assert new.sql("SELECT COLLATION(a) FROM odd.t") == [("utf8mb4_general_ci",)]
+
+
+@ON_MARIADB_IN_CI
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+def test_event_gets_its_named_zone_from_tables_that_come_later(pool, release):
+    old, new = pool.server(release), pool.server(release)
+    install_named_zone(old)
+    old.sql(
+        *("CREATE DATABASE odd COLLATE latin1_bin", f"SET time_zone = '{NAMED_ZONE}'"),
+        "CREATE EVENT odd.nightly ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01 03:00:00' DO SET @a = 1",
+        "ALTER DATABASE odd COLLATE utf8mb4_bin",
+    )
+    # Earlier releases wrote the time zone tables after the events.
+    head, zones, events, rest = re.split(
+        r"(?=\n--\n-- Current Database: `mysql`|\nUSE `odd`;\nALTER)", dump_text(old).decode(errors="surrogateescape")
+    )
+    with refused(Reason.LOAD):
+        load(new, [head, events])
+    assert load(new, [head, events, zones, rest]) == []
+    for query in (
+        "SELECT TIME_ZONE, STARTS, DATABASE_COLLATION FROM information_schema.EVENTS",
+        "SHOW CREATE DATABASE odd",
+    ):
+        assert new.sql(query) == old.sql(query)
 
 
 def test_dump_warns_of_what_the_server_cannot_show(shop):

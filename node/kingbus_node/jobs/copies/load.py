@@ -13,6 +13,8 @@ from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
 from kingbus_node.jobs.copies.loading.connections import LoadConnections
+from kingbus_node.jobs.copies.loading.named_zones import zones_before_events
+from kingbus_node.jobs.copies.loading.other_release import read_end_of_time, with_current_rows, with_default_collations
 from kingbus_node.jobs.copies.loading.parallel import ParallelLoad
 from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind, read_pieces
 from kingbus_node.jobs.copies.loading.refusals import Refusals
@@ -60,6 +62,7 @@ def load_dump(
     `watch` gets each piece before the server does, except for most of the rows.
     """
     locks = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS]
+    end_of_time = read_end_of_time(session) if session.dialect.can_load_history else ""
     read = 0
 
     def check() -> None:
@@ -74,7 +77,8 @@ def load_dump(
             read += len(chunk)
 
     def pieces() -> Iterator[DumpPiece]:
-        for piece in read_pieces(counted()):
+        adapted = zones_before_events(with_default_collations(read_pieces(counted())))
+        for piece in with_current_rows(adapted, end_of_time) if end_of_time else adapted:
             if piece.kind is not PieceKind.ROWS:
                 watch(piece)
             yield piece

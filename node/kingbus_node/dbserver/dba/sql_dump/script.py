@@ -47,6 +47,7 @@ _EVENTS: Final = "event"
 """The system table that CREATE EVENT fills. Its times are in UTC, so copied rows would move the events of the time zone
 SYSTEM to another hour on a machine in another zone.
 """
+_ZONE_TABLES: Final = "time_zone"  # how their names begin
 _STOCK_ENGINES: Final = ("innodb", "myisam", "aria", "memory", "csv")
 _SYSTEM_TABLESPACE: Final = " /*!50100 TABLESPACE `mysql` */"  # a stock server allows it only for its own tables
 _ACCEPT_ALL: Final = (
@@ -149,10 +150,12 @@ class DumpScript:
             yield from self._table(database, name)
         for database in self._user_databases:
             yield from self._tables_of(database)
+        for database in self._system_databases:  # an event may have a named time zone
+            yield from self._tables_of(database, lambda name: name.startswith(_ZONE_TABLES))
         yield from map(to_bytes, self._programs())  # after the rows, which must not fire the triggers
         # Creating a routine can change the grant tables, and may not work with those of another version.
         for database in self._system_databases:
-            yield from self._tables_of(database)
+            yield from self._tables_of(database, lambda name: not name.startswith(_ZONE_TABLES))
         yield from map(to_bytes, write_views(self._session, self._views, self._databases))
         if self._managed is not None:
             self.omissions += self._managed.notes()
@@ -225,10 +228,10 @@ class DumpScript:
             yield f"{statement.replace('CREATE TABLE', 'CREATE TABLE IF NOT EXISTS', 1)};\n"
         session.release_tables()
 
-    def _tables_of(self, database: str) -> Iterator[bytes | Read]:
+    def _tables_of(self, database: str, is_wanted: Callable[[str], bool] = bool) -> Iterator[bytes | Read]:
         name = quote_name(database)
         yield to_bytes(f"\n--\n-- Current Database: {' '.join(name.splitlines())}\n--\n\nUSE {name};\n")
-        for table in self._tables[database]:
+        for table in filter(is_wanted, self._tables[database]):
             yield from self._table(database, table)
 
     def _table(self, database: str, name: str) -> Iterator[bytes | Read]:

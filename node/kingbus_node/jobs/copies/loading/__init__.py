@@ -13,6 +13,7 @@ goes on and reports it. Any other error stops the load. `dbserver.object_errors`
 `connections`  the further connections, which insert those
 `parallel`     decides what goes where, and what must wait
 
+Two steps adapt the pieces first: `other_release` and `named_zones`.
 For what a server does not simply accept: `preconditions` (programs), `refused_rows`, and `refusals` (the report).
 
 Tests: ``tests/unit/copies/test_dump_pieces.py``, ``tests/integration/restore/test_parallel_load.py``.

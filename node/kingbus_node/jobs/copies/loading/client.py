@@ -143,6 +143,8 @@ class ClientProcess:
         if error.code in NO_TABLESPACE:
             text += " A dump lacks general tablespaces"
             advice = "run CREATE TABLESPACE there for each, and run this again"
+        if error.code == ER.UNKNOWN_TIME_ZONE:
+            advice = "Load the source's time zone tables into the server, and run this again"
         code = f" {error.code}" if error.code else ""
         # The client gives no line for an error in connecting, for example.
         place = f" at line {line}" if line > 0 else ""

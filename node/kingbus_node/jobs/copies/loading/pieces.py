@@ -46,8 +46,8 @@ CODE_COMMENT: Final = rb"(?:/\*M?!\d+ )?"
 """The start of a comment that the server executes."""
 
 _COMMENTS: Final = re.compile(rb"(?:[ \t\r]*\n|(?:--|#)[^\n]*\n){1,100}|/\*(?!M?!).*?\*/|/\*M?!999999\\-[^\n]*\n", re.S)
-_INSERT: Final = re.compile(
-    rb"(?:(?P<plain>INSERT)|INSERT +IGNORE|REPLACE) +INTO (?P<table>%b) (?:\((?:%b(?:, ?%b)*)?\) )?VALUES"
+INSERT: Final = re.compile(
+    rb"(?:(?P<plain>INSERT)|INSERT +IGNORE|REPLACE) +INTO (?P<table>%b) (?:\((?P<columns>%b(?:, ?%b)*)?\) )?VALUES"
     % (NAME, NAME, NAME)
 )
 _LONG_VALUE: Final = re.compile(rb"SET (?:@piece\d+ = |sql_mode = IF\(@@max_allowed_packet )")  # see `sql_dump.rows`
@@ -115,7 +115,7 @@ class _PieceReader:
             pass
         self._is_by_kingbus = _BY_KINGBUS.match(self._data) is not None
         while self._at < len(self._data) or self._read_more():
-            rows = _INSERT.match(self._data, self._at) or _LONG_VALUE.match(self._data, self._at)
+            rows = INSERT.match(self._data, self._at) or _LONG_VALUE.match(self._data, self._at)
             piece = self._read_rows(rows) if rows else self._read_other()
             if piece:
                 yield piece
