@@ -207,9 +207,18 @@ def test_equal_data_has_the_same_fingerprint_on_every_release(bed):
         [name.label, part, value]
         for name in sorted(objects)
         for part, value in sorted(objects[name].definition.items())
-        if name.name in ("u", "b", "f", "g") and part not in SPELLED_BY_SERIES
+        if name.name in ("u", "b", "f", "g") and part not in {*SPELLED_BY_SERIES, Part.COLLATIONS}
     ]
     assert digest(portable) == "2c27db9298509256"
+
+
+@pytest.mark.parametrize("server", ["mariadb-11.8"], indirect=True)
+def test_row_that_ends_in_2038_is_not_current_on_a_server_whose_time_ends_later(bed):
+    insert = "INSERT INTO t (id, row_start, row_end) VALUES (1, '2020-01-01', '{}.999999')"
+    loading = "SET system_versioning_insert_history = 1"
+    create = "CREATE OR REPLACE TABLE t (id INT PRIMARY KEY) WITH SYSTEM VERSIONING"
+    bed.sql(create, loading, insert.format("2106-02-07 06:28:15"))
+    assert texts(bed.changes(create, loading, insert.format("2038-01-19 03:14:07"))) == ["table d.t has other values"]
 
 
 def test_row_order_row_format_and_counters_make_no_difference(bed):
@@ -481,7 +490,7 @@ def test_interrupted_statement_ends_on_the_server(bed):
 
 
 @pytest.mark.parametrize("server", ["mysql-5.7"], indirect=True)
-def test_other_series_leaves_out_only_what_it_spells_differently(bed, pool):
+def test_other_series_has_the_same_rows_but_another_default_collation(bed, pool):
     newer = pool.server("mysql-8.4")
     newer.sql("CREATE DATABASE d CHARSET utf8mb4")
     copy = Testbed(newer)
@@ -493,5 +502,8 @@ def test_other_series_leaves_out_only_what_it_spells_differently(bed, pool):
         )
     with bed.snapshot() as expected, copy.snapshot() as actual:
         result = compare_snapshots(expected, actual, only_tables("t", "u"))
-    assert texts(result.differences) == ["table d.u has another definition (defaults)"]
-    assert {one.parts for one in result.not_compared} == {(Part.COLLATIONS,)}
+    assert texts(result.differences) == [
+        "table d.t has another definition (collations)",
+        "table d.u has another definition (defaults, collations)",
+    ]
+    assert result.not_compared == ()

@@ -14,6 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 from support.filters.testbed import FilterTestbed
 from support.jobs.adding_replicas import address
+from support.random_data.dice import install_named_zone
 from support.servers.switching import replica_keyword
 from support.testbeds.chain import NO_GTIDS
 from support.testbeds.fixtures import LEAN_MYSQL, Pool
@@ -297,6 +298,60 @@ def test_definitions_and_accounts_are_compared(shop):
             "shop.keyless": "missing",
             "shop.other": "extra",
         }
+
+
+def test_counter_after_a_rolled_back_insert_is_named_and_no_difference(shop):
+    shop.source.sql("BEGIN", "INSERT INTO shop.carts VALUES ()", "ROLLBACK")
+    try:
+        assert any("shop.carts (" in note for note in shop.assert_equal()["notes"])
+    finally:
+        shop.source.sql("INSERT INTO shop.carts VALUES ()")
+
+
+@pytest.mark.long
+def test_counter_that_would_repeat_an_id_is_a_difference(pool):
+    shop = Shop(pool, "mysql-5.7")  # its UPDATE does not raise the counter
+    shop.source.sql(UNLOGGED, "INSERT INTO shop.carts VALUES (9)")
+    shop.replica.sql(UNLOGGED, "INSERT INTO shop.carts VALUES (1)", "UPDATE shop.carts SET id = 9")
+    assert shop.differences() == {"shop.carts": "counter"}
+
+
+@pytest.mark.parametrize("shop", ["mariadb-10.11"], indirect=True)
+def test_sequence_differs_only_if_it_is_behind(shop):
+    shop.source.sql("CREATE SEQUENCE shop.up NOCACHE", "CREATE SEQUENCE shop.down INCREMENT -1 NOCACHE")
+    step = "DO NEXTVAL(shop.up), NEXTVAL(shop.down)"
+    try:
+        with shop.transaction(step), shop.writing([("BEGIN", step, "ROLLBACK")]):
+            shop.assert_equal()
+        shop.source.sql(UNLOGGED, step)
+        assert shop.differences() == {"shop.up": "counter", "shop.down": "counter"}
+        shop.replica.sql(UNLOGGED, step, step)
+        shop.assert_equal()
+    finally:
+        shop.source.sql("DROP SEQUENCE shop.up, shop.down")
+
+
+@pytest.mark.long(but="mysql-8.4")
+def test_time_zones_are_compared_by_their_rules(shop):
+    tables = [f"mysql.time_zone{end}" for end in ("", "_name", "_transition", "_transition_type")]
+    try:
+        install_named_zone(shop.source)
+        assert shop.differences() == {"mysql.time_zone_name": "time_zones"}
+        install_named_zone(shop.replica)
+        shop.replica.sql(UNLOGGED, *(f"UPDATE {table} SET Time_zone_id = 7" for table in tables))
+        shop.assert_equal()
+        shop.replica.sql(UNLOGGED, "UPDATE mysql.time_zone_transition SET Transition_time = Transition_time + 1")
+        assert shop.differences() == {"mysql.time_zone_name": "time_zones"}
+    finally:
+        for server in (shop.source, shop.replica):
+            server.sql(UNLOGGED, *(f"DELETE FROM {table}" for table in tables))
+
+
+@pytest.mark.long(but="mariadb-10.11")
+def test_unused_memory_table_that_only_one_server_has_is_a_difference(shop):
+    with shop.changed("CREATE TABLE shop.cache (n INT) ENGINE = MEMORY", "DROP TABLE shop.cache"):
+        shop.replica.sql("FLUSH LOCAL TABLES")
+        assert shop.differences() == {"shop.cache": "extra"}
 
 
 @pytest.mark.long(but="mysql-8.4")

@@ -12,27 +12,29 @@ from kingbus_node.dbserver.columns import TableColumn
 
 INTEGER_TYPES: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint"})
 TEMPORAL_TYPES: Final = frozenset({"date", "time", "datetime", "timestamp"})
-_END_OF_TIME: Final = "TIMESTAMP '2038-01-19 03:14:07.999999'"  # MariaDB 11.5 moved it to 2106
 
 
-def sum_of_rows(columns: Iterable[TableColumn], *, exact_json: bool) -> str:
+def sum_of_rows(columns: Iterable[TableColumn], *, exact_json: bool, are_current: bool = False) -> str:
     """Return the select list for the number of rows and the sum of their checksums, for a neutral session.
 
-    Without `exact_json`, 1.0 equals 1 in JSON.
+    Without `exact_json`, 1.0 equals 1 in JSON. With `are_current`, a word stands for the end of each row's period,
+    because the time that marks a current row depends on the release.
     """
     # A virtual column stores nothing, and may depend on the session or the time. Its formula is in the definition.
     # No value's text is empty or has a comma, so NULL, which CONCAT_WS skips, differs from all and keeps its place.
-    texts = [_text(column, exact_json=exact_json) for column in columns if not column.is_virtual]
+    texts = [
+        "'current'" if are_current and column.formula == "ROW END" else _text(column, exact_json=exact_json)
+        for column in columns
+        if not column.is_virtual
+    ]
     values = ", ',', ".join(texts) or "''"
     # CRC32 is linear, so one sum of them often stays the same when two rows swap values. The second CRC32 reads the
     # first as decimal digits, which is not linear.
-    return f"COUNT(*), SUM(CRC32(CRC32(CONCAT_WS('', {values}))))"
+    return f"COUNT(*) AS n, SUM(CRC32(CRC32(CONCAT_WS('', {values})))) AS total"
 
 
 def _text(column: TableColumn, *, exact_json: bool) -> str:
     name = column.quoted_name
-    if column.formula == "ROW END":
-        return f"IF({name} >= {_END_OF_TIME}, 'current', {name})"
     if column.type in INTEGER_TYPES or column.type in TEMPORAL_TYPES or column.type == "decimal":
         return name
     if column.type in ("float", "double"):

@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.dbserver.create_table import TEXT_TYPES, ColumnClause, CreateTable
 from kingbus_node.dbserver.fingerprints.model import Part, digests
+from kingbus_node.dbserver.fingerprints.spelling import common_bytes, common_expression
 from kingbus_node.dbserver.sql_words import without_display_width
 from kingbus_node.util.sql_syntax import unquote
 
@@ -18,7 +19,9 @@ _OPTIONS: Final = ("comment", "connection", "union", "insert_method")
 _STORAGE_OPTIONS: Final = ("key_block_size", "tablespace", "directory", "engine")  # of an index or a partition
 
 
-def table_digests(table: CreateTable) -> dict[Part, str]:
+def table_digests(table: CreateTable, *, is_evened: bool = False) -> dict[Part, str]:
+    """`is_evened` is as in `spelling.Spelling`."""
+    spell = common_expression if is_evened else list
     parts: dict[Part, list[object]] = {part: [] for part in Part}
     parts[Part.ENGINE].append(table.engine)
     parts[Part.COLLATIONS].append(table.collation)
@@ -30,13 +33,13 @@ def table_digests(table: CreateTable) -> dict[Part, str]:
         unquote(word).lower() if word[0] == "`" else word for word in _without_storage(table.partitioning)
     ]
     for clause in table.clauses:
-        _add_column(clause, parts)
+        _add_column(clause, parts, is_evened=is_evened)
     # A server may list indexes and constraints in the order of their creation.
     for item in sorted(map(_without_storage, table.constraints)):
         if "foreign" in item[:3]:
             parts[Part.FOREIGN_KEYS].append(_without_default_actions(item))
         elif "check" in item[:3]:
-            parts[Part.CHECKS].append(item)
+            parts[Part.CHECKS].append(spell(item))
         else:
             parts[Part.INDEXES].append(item)
     return digests(parts)
@@ -61,21 +64,25 @@ def _without_default_actions(foreign_key: Sequence[str]) -> list[str]:
     return kept
 
 
-def _add_column(clause: ColumnClause, parts: dict[Part, list[object]]) -> None:
+def _add_column(clause: ColumnClause, parts: dict[Part, list[object]], *, is_evened: bool) -> None:
+    spell = common_expression if is_evened else list
     name = clause.column.name
     kind = clause.column.type
     collation = clause.column.collation
     for keyword, expression in clause.expressions:
-        parts[Part.CHECKS if keyword == "check" else Part.EXPRESSIONS].append([name, *expression])
+        parts[Part.CHECKS if keyword == "check" else Part.EXPRESSIONS].append([name, *spell(expression)])
     if kind in TEXT_TYPES:
         parts[Part.COLLATIONS].append([name, collation])
     is_binary = kind in _BINARY_TYPES or collation == "binary"
     if (default := "".join(clause.default)) not in ("", "null"):
         is_plain = not is_binary and _is_plain(default)
+        if is_binary and is_evened:
+            default = common_bytes(default)
         parts[Part.DEFAULTS if is_plain else Part.EXPRESSIONS].append([name, default])
     data_type: Sequence[str] = clause.data_type
     if kind in ("enum", "set") and (is_binary or not all(map(_is_plain, data_type))):
-        parts[Part.EXPRESSIONS].append([name, *data_type])
+        members = map(common_bytes, data_type) if is_binary and is_evened else data_type
+        parts[Part.EXPRESSIONS].append([name, *members])
         data_type = [kind, str(len(data_type))]
     attributes = sorted(clause.attributes)  # versions print INVISIBLE and AUTO_INCREMENT in either order
     parts[Part.COLUMNS].append([name, collation.partition("_")[0], *without_display_width([*data_type, *attributes])])

@@ -55,7 +55,7 @@ class Part(StrEnum):
 
 
 SPELLED_BY_SERIES: Final = frozenset(
-    {Part.COLLATIONS, Part.EXPRESSIONS, Part.CHECKS, Part.PARTITIONING, Part.QUERY, Part.SETTINGS, Part.PRIVILEGES}
+    {Part.EXPRESSIONS, Part.CHECKS, Part.PARTITIONING, Part.QUERY, Part.SETTINGS, Part.PRIVILEGES}
 )
 """The parts that the same statements can leave different on two release series, such as 8.0 and 8.4."""
 
@@ -170,6 +170,8 @@ class DifferenceKind(StrEnum):
     EXTRA = "extra"
     DEFINITION = "definition"
     ROWS = "rows"
+    COUNTER = "counter"  # AUTO_INCREMENT, or a sequence
+    TIME_ZONES = "time_zones"
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +184,7 @@ class Difference:
     expected_rows: int | None = None
     actual_rows: int | None = None
     ranges: tuple[str, ...] = ()  # conditions such as "id = 7"; none if the rows may be anywhere in the table
+    detail: str = ""  # what is wrong with a counter or the time zones
 
     def __str__(self) -> str:
         return f"{self.name.label} {self._predicate()}"
@@ -194,6 +197,8 @@ class Difference:
                 return "should not exist"
             case DifferenceKind.DEFINITION:
                 return f"has another definition ({', '.join(self.parts)})"
+            case DifferenceKind.COUNTER | DifferenceKind.TIME_ZONES:
+                return self.detail
             case DifferenceKind.ROWS:
                 rows = "row" if self.actual_rows == 1 else "rows"
                 count = f"has {self.actual_rows:,} {rows} instead of {self.expected_rows:,}"

@@ -10,12 +10,14 @@ privileges of its definer are in effect.
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.spelling import AS_STORED, Spelling, common_expression
 from kingbus_node.dbserver.fingerprints.tables import user_databases
 from kingbus_node.dbserver.object_errors import GONE, READ_ONLY_TRANSACTION, is_about_object, is_unreadable
 from kingbus_node.dbserver.queries import Queries, read_pages
@@ -37,12 +39,15 @@ _BEYOND_UTF8MB3: Final = re.compile(r"[\U00010000-\U0010ffff]")
 _TEXT_COLUMNS: Final = {Kind.TRIGGER: "SQL Original Statement"}
 
 
-def read_programs(snapshot: Snapshot, scope: Scope) -> Iterator[tuple[ObjectName, Fingerprint]]:
+def read_programs(
+    snapshot: Snapshot, scope: Scope, spelling: Spelling = AS_STORED
+) -> Iterator[tuple[ObjectName, Fingerprint]]:
+    view_text = partial(_view_text, spelling=spelling)
     for database in user_databases(snapshot):
         for name, parts in _database(snapshot, database):
             if scope(name):
                 yield name, Fingerprint(digests(parts))
-        for read, show in ((_views, _view_text), (_routines, _text), (_triggers, _text), (_events, _text)):
+        for read, show in ((_views, view_text), (_routines, _text), (_triggers, _text), (_events, _text)):
             for name, parts in read(snapshot, database):
                 if scope(name) and (text := _unless_gone(snapshot, name, show)):
                     yield name, Fingerprint(digests({**parts, **text}))
@@ -94,7 +99,7 @@ def _views(server: Queries, database: str) -> _Found:
         yield ObjectName(Kind.VIEW, database, str(name)), {}
 
 
-def _view_text(server: Queries, name: ObjectName) -> _Parts:
+def _view_text(server: Queries, name: ObjectName, spelling: Spelling) -> _Parts:
     """Return all parts of a view; none if it has just been dropped."""
     options = "CHECK_OPTION, SECURITY_TYPE"
     rows = server.table(
@@ -105,7 +110,11 @@ def _view_text(server: Queries, name: ObjectName) -> _Parts:
     if row is None:
         return {}
     query = row["VIEW_DEFINITION"] or ""
-    stored = {Part.QUERY: _plain_query(printed_tokens(query)), Part.OPTIONS: _values(row, options)}
+    words = _plain_query(printed_tokens(query))
+    stored = {
+        Part.QUERY: common_expression(words) if spelling.is_evened else words,
+        Part.OPTIONS: _values(row, options),
+    }
     return {**stored, Part.DEFINER: row["DEFINER"], **_parsed_view(server, name, query)}
 
 

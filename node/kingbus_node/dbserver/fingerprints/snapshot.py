@@ -24,11 +24,12 @@ _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one
 _CLOSE_WAIT: Final = 5.0
 _SESSION: Final = "SELECT ID, HOST, @@server_id FROM information_schema.PROCESSLIST WHERE ID"
 """Names a session for KILL, with its client's port. The id alone may be another's, if the address leads elsewhere."""
-_NEUTRAL: Final[Mapping[str, str | int]] = {
+_NEUTRAL: Final[Mapping[str, str | int | None]] = {
     "autocommit": 1,
     "completion_type": "NO_CHAIN",
     "sql_mode": "ALLOW_INVALID_DATES",  # a key may have such a date
     "time_zone": "+00:00",
+    "system_versioning_asof": None,  # DEFAULT, which here means the present, and not the global value
     "sql_auto_is_null": 0,
     "sql_safe_updates": 0,
     "sql_quote_show_create": 1,
@@ -59,8 +60,14 @@ def neutralize_session(server: Queries) -> None:
     server.query(f"SET SESSION sql_mode = '', sql_select_limit = {2**64 - 1}, sql_big_selects = 1")
     known = server.query(f"SHOW SESSION VARIABLES WHERE Variable_name IN ({', '.join(map(quote, _NEUTRAL))})")
     values = {name: _NEUTRAL[str(name)] for name, _ in known}
-    settings = (f"{name} = {quote(value) if isinstance(value, str) else value}" for name, value in values.items())
+    settings = (f"{name} = {_literal(value)}" for name, value in values.items())
     server.query(f"SET SESSION {', '.join(settings)}")
+
+
+def _literal(value: str | int | None) -> str:
+    if value is None:
+        return "DEFAULT"
+    return quote(value) if isinstance(value, str) else str(value)
 
 
 class Snapshot(Queries):

@@ -53,6 +53,7 @@ class Catalog:
         self._snapshot = snapshot
         self._with_history = origin.can_load_history
         self._exact_json = origin.marks_json_doubles == (copy or origin).marks_json_doubles
+        self._is_evened = copy is not None
         self.types: Mapping[ObjectName, str] = {
             name: str(kind)
             for database in user_databases(snapshot)
@@ -70,7 +71,14 @@ class Catalog:
         with _naming(name):
             statement = self._snapshot.table(f"SHOW CREATE {kind} {_sql(name)}")[0]["Create Table"]
         definition = CreateTable(statement or "", self._default_collations)
-        return Table(self._snapshot, name, definition, with_history=self._with_history, exact_json=self._exact_json)
+        return Table(
+            self._snapshot,
+            name,
+            definition,
+            with_history=self._with_history,
+            exact_json=self._exact_json,
+            is_evened=self._is_evened,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,23 +92,36 @@ class Table:
     """A table in a snapshot."""
 
     def __init__(
-        self, snapshot: Snapshot, name: ObjectName, definition: CreateTable, *, with_history: bool, exact_json: bool
+        self,
+        snapshot: Snapshot,
+        name: ObjectName,
+        definition: CreateTable,
+        *,
+        with_history: bool,
+        exact_json: bool,
+        is_evened: bool,
     ) -> None:
         self._snapshot = snapshot
         self.name = name
-        # A sequence has only options. Like an AUTO_INCREMENT counter, its position is in no snapshot, and may be ahead
-        # in a right copy.
-        self.digests = table_digests(definition) if definition.columns else digests({Part.OPTIONS: definition.words})
+        # A sequence has only options. Like `next_id`, its position is in no snapshot, and so in no fingerprint.
+        if definition.columns:
+            self.digests = table_digests(definition, is_evened=is_evened)
+        else:
+            self.digests = digests({Part.OPTIONS: definition.words})
         self.has_rows = bool(definition.columns) and definition.engine not in WITHOUT_OWN_ROWS
         self.has_snapshots = definition.engine in _WITH_SNAPSHOTS
         self.key = ChunkKey.of(definition)
+        self.next_id = int("".join(definition.option("auto_increment")) or 1)
+        self._id = next((one.column for one in definition.clauses if "auto_increment" in one.attributes), None)
         columns = [column for column in definition.columns if not column.is_period]
         period = [column for column in definition.columns if column.is_period] or HIDDEN_PERIOD
         self._source = _sql(name)
+        self._current_sum = ""
         # A history by transaction ids means something only on its own server, and no dump has it.
         if definition.is_versioned and with_history and period[0].type == "timestamp":
             self._source += " FOR SYSTEM_TIME ALL"
             columns += period
+            self._current_sum = sum_of_rows(columns, exact_json=exact_json, are_current=True)
         self._sum = sum_of_rows(columns, exact_json=exact_json)
 
     @property
@@ -117,8 +138,25 @@ class Table:
 
     def read_sum(self, server: Queries, keys: KeyRange) -> RowSum:
         """Sum up a range in any neutral session, on a server where the table has these columns and this key."""
-        rows, checksum = server.query(f"SELECT {self._sum} FROM {self.selection(keys)}")[0]
-        return RowSum(int(rows or 0), int(checksum or 0))
+        selection = self.selection(keys)
+        if not self._current_sum:
+            rows, checksum = server.query(f"SELECT {self._sum} FROM {selection}")[0]
+            return RowSum(int(rows or 0), int(checksum or 0))
+        # Only the server says which rows are current: those that an ordinary query gets.
+        current = self.full_name + selection.removeprefix(self._source)
+        rows, *checksums = server.query(
+            f"SELECT * FROM (SELECT {self._sum} FROM {selection}) a, (SELECT {self._sum} FROM {current}) b, "
+            f"(SELECT {self._current_sum} FROM {current}) c"
+        )[0]
+        of_all, _, with_their_end, _, as_current = (int(value or 0) for value in checksums)
+        return RowSum(int(rows or 0), of_all - with_their_end + as_current)
+
+    def read_highest_id(self) -> int:
+        """Return the highest AUTO_INCREMENT value of its rows, or 0. Only InnoDB is sure to have an index for it."""
+        if self._id is None or not self.has_snapshots:
+            return 0
+        highest = f"CAST(MAX({self._id.quoted_name}) AS DECIMAL(65))"  # it may be a DOUBLE
+        return int(self._snapshot.value(f"SELECT {highest} FROM {self._source}") or 0)
 
     def selection(self, keys: KeyRange) -> str:
         """Return the SQL after FROM for a range, which may be the whole of a table without a key."""

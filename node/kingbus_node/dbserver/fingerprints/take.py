@@ -6,6 +6,7 @@ from kingbus_node.dbserver.fingerprints.accounts import read_accounts
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Scope, everything
 from kingbus_node.dbserver.fingerprints.programs import read_programs
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.spelling import AS_STORED, Spelling
 from kingbus_node.dbserver.fingerprints.tables import Catalog, for_each_table
 
 
@@ -35,8 +36,8 @@ def take_fingerprints(
 
 
 def read_other_objects(
-    snapshot: Snapshot, scope: Scope, *, with_accounts: bool = True
+    snapshot: Snapshot, scope: Scope, *, with_accounts: bool = True, spelling: Spelling = AS_STORED
 ) -> dict[ObjectName, Fingerprint]:
     """Return the fingerprints of all but tables. No snapshot holds them still, so callers read them first."""
-    accounts = read_accounts(snapshot, scope) if with_accounts else ()
-    return dict([*accounts, *read_programs(snapshot, scope)])
+    accounts = read_accounts(snapshot, scope, spelling.lone_privileges) if with_accounts else ()
+    return dict([*accounts, *read_programs(snapshot, scope, spelling)])

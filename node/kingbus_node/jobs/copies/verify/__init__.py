@@ -13,6 +13,7 @@ a candidate's result, and does not promote one that differs.
 `survey`       reads everything once, without a lock, and collects the suspects
 `definitions`  settles suspect definitions
 `rows`         settles a table's suspect key ranges
+`counters`, `time_zones`  compare what no snapshot holds still, at the end
 `scope`, `accounts`, `verdict`  what to compare, the accounts that may differ, and the result
 
 `dbserver.write_hold` holds up the writes, and `cli.replicas_verify` prints the result.

@@ -20,11 +20,13 @@ from kingbus_node.dbserver.fingerprints.model import (
 from kingbus_node.dbserver.fingerprints.tables import user_databases
 from kingbus_node.jobs.copies.logins import Endpoint
 from kingbus_node.jobs.copies.verify.accounts import SeparateAccounts
+from kingbus_node.jobs.copies.verify.counters import compare_sequences, find_low_counters
 from kingbus_node.jobs.copies.verify.definitions import settle_definitions
 from kingbus_node.jobs.copies.verify.rows import RowCheck
 from kingbus_node.jobs.copies.verify.scope import Scope
 from kingbus_node.jobs.copies.verify.servers import Server, Servers
 from kingbus_node.jobs.copies.verify.survey import Survey, SuspectRows, list_tables
+from kingbus_node.jobs.copies.verify.time_zones import compare_time_zones
 from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared, Verdict
 from kingbus_node.store.state import LogState
 from kingbus_node.util.listing import list_some
@@ -103,12 +105,20 @@ class _Comparison:
         verdict.objects = definitions.objects
         self._unsettled = survey.suspect_rows
         suspects = self._suspect_definitions(definitions)
+        if skipped:
+            originals, copies = list_tables(self._servers, skipped.__contains__)
+            suspects += originals.types.keys() ^ copies.types.keys()
         try:
             for finding in settle_definitions(self._servers, [*suspects, *survey.unreadable]):
                 self._add(finding)
                 if not _has_comparable_rows(finding):
                     self._unsettled.pop(finding.name, None)
             self._settle_rows()
+            self._compare_counters(survey)
+            # A provider that hides the accounts hides the whole database mysql.
+            if scope.is_everything and not self._servers.expected.server.hides_accounts:
+                for finding in compare_time_zones(self._servers):
+                    self._add(finding)
         except OperationError as error:
             # REPLICATION means that a server has stopped following the source, or has fallen behind.
             if error.reason is not Reason.REPLICATION or not verdict.differences:
@@ -148,6 +158,20 @@ class _Comparison:
                 self._add(finding)
             self._verdict.rows += check.rows
             del self._unsettled[name]
+
+    def _compare_counters(self, survey: Survey) -> None:
+        """Compare the sequences and the AUTO_INCREMENT counters of the tables that are equal so far."""
+        verdict = self._verdict
+        named = {one.name for one in verdict.differences} | {one.name for one in verdict.uncompared}
+        for finding in compare_sequences(self._servers, survey.sequences - named):
+            self._add(finding)
+        counters = find_low_counters(self._servers, survey.low_counters - named)
+        verdict.differences += filter(None, (counter.difference for counter in counters))
+        if lower := [str(counter) for counter in counters if counter.difference is None]:
+            verdict.notes.append(
+                "These AUTO_INCREMENT counters are lower, as they are after inserts that were rolled back or ignored. "
+                f"No row has the ids in between: {list_some(lower)}."
+            )
 
     def _add(self, finding: Finding) -> None:
         if isinstance(finding, Difference):

@@ -85,10 +85,13 @@ def _read(servers: Servers, names: Collection[ObjectName]) -> _Reading:
     if any(name.kind is not Kind.TABLE for name in names):
         sides = list_other_objects(servers, names.__contains__)
     if any(name.kind is Kind.TABLE for name in names):
-        for found, catalog in zip(sides, list_tables(servers, names.__contains__), strict=True):
+        originals, copies = catalogs = list_tables(servers, names.__contains__)
+        on_both = originals.types.keys() & copies.types.keys()
+        for found, catalog in zip(sides, catalogs, strict=True):
             for name in catalog.types:
                 try:
-                    found[name] = Fingerprint(catalog.open(name).digests)
+                    # The others are not opened, which for a MEMORY table can write to the binlog.
+                    found[name] = Fingerprint(catalog.open(name).digests if name in on_both else {})
                 except QueryError as error:
                     # A table that was dropped after the listing just counts as missing on that server.
                     if error.code not in (ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR):

@@ -46,7 +46,7 @@ _FIRST_PAUSE: Final = 0.05  # seconds after a round that has settled nothing. It
 _LONGEST_PAUSE: Final = 2.0
 _LAGS: Final = "it seems to differ, but replication lags by more than the time for which writes may be held up"
 _ER_TABLE_DEF_CHANGED: Final = 1412
-_AFTER_DDL: Final = (
+AFTER_DDL: Final = (
     *(ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR, ER.BAD_FIELD_ERROR, ER.KEY_DOES_NOT_EXITS),
     *(ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK, _ER_TABLE_DEF_CHANGED),
 )
@@ -149,7 +149,7 @@ class RowCheck:
             self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
             return True
         self._obstacle = str(error)
-        if error.code in _AFTER_DDL:
+        if error.code in AFTER_DDL:
             return True
         if self._may_use_key and self._key:  # the server may refuse a stored key as a literal, so do without
             self._may_use_key = False

@@ -11,6 +11,7 @@ from pymysql.constants import ER
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.fingerprints.compare import Findings, Pair
 from kingbus_node.dbserver.fingerprints.model import Comparison, Fingerprint, KeyRange, ObjectName, Part, RowSum, Scope
+from kingbus_node.dbserver.fingerprints.spelling import Spelling
 from kingbus_node.dbserver.fingerprints.tables import Catalog, Table, for_each_table
 from kingbus_node.dbserver.fingerprints.take import read_other_objects
 from kingbus_node.jobs.copies.verify.servers import Servers
@@ -45,7 +46,11 @@ def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
 def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, Fingerprint]]:
     """Return the fingerprints of all objects but tables, on the expected and on the actual server."""
     shown = not servers.expected.server.hides_accounts
-    return _listing(lambda: [read_other_objects(side.snapshot, scope, with_accounts=shown) for side in servers.sides])
+    snapshots = [side.snapshot for side in servers.sides]
+    spelling = Spelling.between(*snapshots)
+    return _listing(
+        lambda: [read_other_objects(one, scope, with_accounts=shown, spelling=spelling) for one in snapshots]
+    )
 
 
 def _have_same_columns(original: Table, copy: Table) -> bool:
@@ -75,6 +80,8 @@ class Survey:
         self._lifetime = _LOCKING_LIFETIME if is_locking else _SNAPSHOT_LIFETIME
         self.suspect_rows: dict[ObjectName, SuspectRows] = {}
         self.unreadable: list[ObjectName] = []
+        self.low_counters: set[ObjectName] = set()  # suspects too
+        self.sequences: set[ObjectName] = set()
         self.equal_rows = 0
         """The rows of the tables that are not in `suspect_rows`."""
 
@@ -98,6 +105,10 @@ class Survey:
                 self.suspect_rows[name] = SuspectRows()
                 return lambda: None
             self._findings.compare_definitions(name, original.digests, copy.digests)
+            if copy.next_id < original.next_id:
+                self.low_counters.add(name)
+            if originals.types[name] == copies.types[name] == "SEQUENCE":
+                self.sequences.add(name)
             return self._start_rows(original, copy)
 
         for_each_table([side.snapshot for side in self._servers.sides], names, start)
