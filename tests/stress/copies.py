@@ -6,6 +6,7 @@ For each seed:
 2. The copy becomes a replica. While clients write, `replicas verify` must find it equal.
 3. Two thirds of its objects get one unlogged change each. `replicas verify` must name exactly those.
 
+The copy is also of the next release: 8.0 to 8.4, 8.4 to 9.7, and 10.11 to 11.8. Those rounds have smaller schemas.
 Releases with clones then repeat each seed with one. It must be refused until the tables outside InnoDB are gone.
 
 A failure prints the options that repeat it, with only the parts of the schema that it concerns.
@@ -43,10 +44,14 @@ from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from stress.clones import CLONE_RELEASES, Clones
 
+NEXT_RELEASES = {"mysql-8.0": "mysql-8.4", "mysql-8.4": "mysql-9.7", "mariadb-10.11": "mariadb-11.8"}
+_UPGRADE_ROUTINE_GRANTS = (
+    "ALTER TABLE mysql.procs_priv MODIFY Routine_type ENUM('FUNCTION', 'PROCEDURE', 'LIBRARY') NOT NULL"
+)
 _COMMAND_SECONDS = 240
 _WRITES = 100
 _WRITE_PAUSE = 0.01
-_FEWEST_TABLES = 30
+_FEWEST_TABLES = 15
 """With fewer, the server has refused too much of a schema for a run to mean anything."""
 
 
@@ -78,7 +83,7 @@ class Copies:
     def check(self, seed: int, only: Collection[int] = ()) -> str:
         """Check the properties for a seed, or `only` for some parts of it. Return a summary, or raise Failure."""
         self._empty()
-        schema = RandomSchema(seed, self._source, self._without)
+        schema = self._schema(seed)
         schema.parts = {number: part for number, part in schema.parts.items() if not only or number in only}
         schema.create(self._source)
         self._copy.sql(schema.copy_settings)
@@ -99,7 +104,7 @@ class Copies:
 
     def shrink(self, seed: int, failure: Failure) -> Failure:
         """Halve the parts of a seed for as long as one half still fails, and return the last failure."""
-        parts = failure.parts or list(RandomSchema(seed, self._source, self._without).parts)
+        parts = failure.parts or list(self._schema(seed).parts)
         if len(parts) > 1:
             for half in (parts[: len(parts) // 2], parts[len(parts) // 2 :]):
                 try:
@@ -107,6 +112,13 @@ class Copies:
                 except Failure as smaller:
                     return self.shrink(seed, smaller)
         return failure
+
+    @property
+    def _crosses_releases(self) -> bool:
+        return self._copy.binaries.release != self._source.binaries.release
+
+    def _schema(self, seed: int) -> RandomSchema:
+        return RandomSchema(seed, self._source, self._without, is_small=self._crosses_releases)
 
     def _empty(self) -> None:
         copy, dialect = self._copy, Dialect(self._copy.flavor, self._copy.binaries.version)
@@ -118,8 +130,8 @@ class Copies:
 
     def _copy_differences(self, expected: Contents) -> dict[Subject, str]:
         found = differences(expected, read_contents(self._copy))
-        is_same_release = self._copy.binaries.release == self._source.binaries.release
-        return {subject: text for subject, text in found.items() if is_same_release or subject.aspect != Aspect.CATALOG}
+        spelled = Aspect.CATALOG if self._crosses_releases else None
+        return {subject: text for subject, text in found.items() if subject.aspect is not spelled}
 
     def _check_restore(self, schema: RandomSchema, expected: Contents) -> None:
         wait_gtids_archived(self._source, self._node)
@@ -130,6 +142,9 @@ class Copies:
         output = restore.stdout + restore.stderr
         if restore.returncode != 0 and "--accept-differences" not in output:
             raise Failure(f"restore --into failed:\n{output}")
+        if self._copy.binaries.release.name == "mysql-9.7" and self._crosses_releases:
+            # The restore asks for a restart with --upgrade=FORCE. This is the part of it that DROP USER needs.
+            self._copy.sql("SET sql_log_bin = 0", _UPGRADE_ROUTINE_GRANTS)
         if found := self._copy_differences(expected):
             raise _differing(f"the copy differs, and restore --into exited with {restore.returncode}", found, schema)
         if restore.returncode != 0 or "all are equal" not in output:
@@ -138,11 +153,11 @@ class Copies:
     def _check_equal_under_load(self, schema: RandomSchema) -> int:
         replicate(self._copy, Upstream(self._node.port))
         with self._writing([part for part in schema.parts.values() if part.write], schema.dice) as writes:
-            code, named, _, output = self._verify()
+            code, named, output = self._verify()
         wait_caught_up(self._source, self._copy)
         if found := _without_counters(self._copy_differences(read_contents(self._source))):
             raise _differing("replication itself has changed the copy", found, schema)
-        if code not in self._equal_codes:
+        if code != 0:
             parts = (number for number, part in schema.parts.items() if _named(part, named))
             raise Failure(f"the replica is equal, but replicas verify exited with {code}:\n{output}", parts)
         return len(writes)
@@ -177,37 +192,25 @@ class Copies:
             changes = {n: part.change(session) for n, part in schema.parts.items() if n in schema.to_change}
         found = _without_counters(differences(before, read_contents(self._copy)))
         changed = {schema.part_of(subject.name) for subject in found}
-        code, named, unsure, output = self._verify()
-        if code not in (1, *self._equal_codes):
+        code, named, output = self._verify()
+        if code not in (0, 1):
             raise Failure(f"after unlogged changes, replicas verify exited with {code}:\n{output}")
         reported = {number for number, part in schema.parts.items() if _named(part, named)}
-        in_doubt = {number for number, part in schema.parts.items() if _named(part, unsure)}
-        lines = [f"not found: {changes.get(number)}" for number in changed - reported - in_doubt]
+        lines = [f"not found: {changes.get(number)}" for number in changed - reported]
         lines += [f"equal, but reported: {schema.parts[number].names}" for number in reported - changed]
-        if lines or (code == 0) == bool(changed or unsure):
+        if lines or (code == 0) == bool(changed):
             raise Failure("\n".join([f"replicas verify exited with {code}", *lines, output]), changed ^ reported)
         return len(changed)
 
-    @property
-    def _equal_codes(self) -> tuple[int, ...]:
-        """The exit codes for an equal replica. Two releases may spell a definition differently, which gives 3."""
-        return (0,) if self._source.binaries.release == self._copy.binaries.release else (0, 3)
-
-    def _verify(self) -> tuple[int, list[str], list[str], str]:
-        """Run `replicas verify`. Return its exit code, the names of the objects that differ and of those that two
-        releases may spell differently, and its output.
-        """
+    def _verify(self) -> tuple[int, list[str], str]:
+        """Run `replicas verify`. Return its exit code, the names of the objects that are not equal, and its output."""
         admin = f"--admin=http://127.0.0.1:{self._node.admin_port}"
         done = self._run(
             ["replicas", "verify", f"127.0.0.1:{self._copy.port}", "--defaults-file=my.cnf", admin, "-ojson"]
         )
         result = json.loads(done.stdout) if done.stdout else {"differences": [], "uncompared": []}
-        found = [finding["name"] for finding in result["differences"]]
-        unsure = [finding["name"] for finding in result["uncompared"] if "spell" in finding["reason"]]
-        is_unexplained = done.returncode == 3 and (not unsure or len(unsure) < len(result["uncompared"]))
-        if is_unexplained:
-            raise Failure(f"replicas verify could not compare the servers:\n{done.stdout}{done.stderr}")
-        return done.returncode, found, unsure, done.stdout + done.stderr
+        found = [finding["name"] for finding in (*result["differences"], *result["uncompared"])]
+        return done.returncode, found, done.stdout + done.stderr
 
     def _run(self, arguments: list[str]) -> subprocess.CompletedProcess[str]:
         with self._dba.start(arguments, subprocess.PIPE, subprocess.PIPE) as process:
@@ -296,22 +299,23 @@ def _differing(problem: str, found: Mapping[Subject, str], schema: RandomSchema)
     return Failure("\n".join([f"{problem}:", *lines]), (schema.part_of(subject.name) for subject in found))
 
 
-def _run_seeds(args: argparse.Namespace, release: str, method: str, log: Report) -> int:
+def _run_seeds(args: argparse.Namespace, release: str, copy_release: str, method: str, log: Report) -> int:
     """Check the seeds on one release, and return how many of them failed."""
     failures = 0
+    name = f"{release} to {copy_release}" if copy_release else release
     with temporary_pool("copies", lean=True) as pool, ExitStack() as stack:
         if method == "clone":
             store = ObjectStore(pool.directory / "store")
             stack.callback(store.stop)
             copies = CloneCopies(pool, store.start(), release, args.seed, args.without)
         else:
-            copies = Copies(pool, release, args.copy_release, args.without)
+            copies = Copies(pool, release, copy_release, args.without)
         for seed in range(args.seed, args.seed + args.rounds):
             try:
-                log(f"{release}, {method}, seed {seed}: {copies.check(seed, args.only)}")
+                log(f"{name}, {method}, seed {seed}: {copies.check(seed, args.only)}")
             except Failure as error:
                 failure = copies.shrink(seed, error) if args.shrink else error
-                log("\n".join([f"{release}, {method}, seed {seed} FAILED: {failure}", *failure.__notes__]))
+                log("\n".join([f"{name}, {method}, seed {seed} FAILED: {failure}", *failure.__notes__]))
                 failures += 1
         if isinstance(copies, CloneCopies):
             log(copies.summary())
@@ -323,7 +327,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=10, help="the number of seeds for each release")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20), help="the first seed")
     parser.add_argument("--release", action="append", choices=RELEASES, help="can be repeated; default: all")
-    parser.add_argument("--copy-release", choices=RELEASES, default="", help="default: that of the source")
+    parser.add_argument("--copy-release", choices=[*RELEASES, "next"], help="default: the same one, and the next")
     parser.add_argument("--only", type=int, action="append", default=[], help="create only this part of the schema")
     parser.add_argument("--without", action="append", choices=TRAITS, default=[], help="leave this kind of data out")
     parser.add_argument("--shrink", action="store_true", help="look for the fewest parts that show a failure")
@@ -331,12 +335,20 @@ def main() -> None:
     args, log = parser.parse_args(), progress_printer()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     releases = args.release or list(RELEASES)
-    runs = [(release, "dump") for release in releases if args.method != "clone"]
+    runs = []
+    if args.method != "clone":
+        if args.copy_release != "next":
+            runs += [(release, args.copy_release or "", "dump") for release in releases]
+        if args.copy_release in (None, "next"):
+            runs += [(release, NEXT_RELEASES[release], "dump") for release in releases if release in NEXT_RELEASES]
     if args.method != "dump" and not args.copy_release:
-        runs += [(release, "clone") for release in releases if release in CLONE_RELEASES]
+        runs += [(release, "", "clone") for release in releases if release in CLONE_RELEASES]
     if not runs:
-        parser.error(f"clones need one of {', '.join(CLONE_RELEASES)}, and no --copy-release")
-    failures = sum(_run_seeds(args, release, method, log) for release, method in runs)
+        parser.error(
+            f"clones need one of {', '.join(CLONE_RELEASES)}, and no --copy-release; "
+            f"only {', '.join(NEXT_RELEASES)} have a next release"
+        )
+    failures = sum(_run_seeds(args, *run, log) for run in runs)
     log(f"{failures} of {args.rounds * len(runs)} seeds failed")
     sys.exit(1 if failures else 0)
 

@@ -1,10 +1,9 @@
 """One seed of `make copies` on each release."""
 
 import pytest
-from stress.copies import Copies
+from stress.copies import NEXT_RELEASES, Copies
 
 SEED = 1
-NEWER = [("mysql-8.0", "mysql-8.4"), ("mariadb-10.11", "mariadb-11.8")]
 OTHER_RELEASES = [pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.0", "mysql-9.7", "mariadb-11.8")]
 
 
@@ -15,7 +14,7 @@ def test_random_data_is_restored_exactly_and_only_changes_are_reported(pool, rel
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("release", "newer"), NEWER)
+@pytest.mark.parametrize(("release", "newer"), NEXT_RELEASES.items())
 def test_random_data_is_restored_exactly_into_a_newer_release(pool, release, newer):
     print(Copies(pool, release, newer).check(SEED))
 

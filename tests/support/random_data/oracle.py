@@ -193,9 +193,14 @@ class _Reader:
             self._select(key, Aspect.DEFINITION, selected[1:], table)
             return
         if kind == "SYSTEM VERSIONED":
-            has_names = any(column["GENERATION_EXPRESSION"] == "ROW START" for column in columns)
-            selected += [] if has_names else ["row_start", "row_end"]
-            self._select(key, Aspect.ROWS, selected, f"{table} FOR SYSTEM_TIME ALL")
+            named = {column["GENERATION_EXPRESSION"]: quote_name(column["COLUMN_NAME"]) for column in columns}
+            start, end = named.get("ROW START", "row_start"), named.get("ROW END", "row_end")
+            selected = [*(one for one in selected if one not in (start, end)), start]
+            self._select(key, Aspect.ROWS, selected, table)  # what an application gets
+            # The end of a current row depends on the release.
+            self._select(
+                key, Aspect.ROWS, [*selected, f"IF({end} > NOW(6), NULL, {end})"], f"{table} FOR SYSTEM_TIME ALL"
+            )
         else:
             self._select(key, Aspect.ROWS, selected, table)
         created = self._session.records(f"SHOW CREATE TABLE {table}")[0]["CREATE TABLE"] or b""

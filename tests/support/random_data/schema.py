@@ -20,8 +20,8 @@ class RandomSchema:
     They depend only on the seed and the release. A part stays the same when others are left out.
     """
 
-    def __init__(self, seed: int, server: Server, without: Collection[str] = ()) -> None:
-        """`without` has keys of `TRAITS`."""
+    def __init__(self, seed: int, server: Server, without: Collection[str] = (), *, is_small: bool = False) -> None:
+        """`without` has keys of `TRAITS`. A small schema has a third of the random tables, and no large one."""
         self.dice = dice = Dice(seed, server, without)
         zone = dice.choice(ZONES)
         self.source_settings = f"SET GLOBAL time_zone = '{zone}', GLOBAL sql_mode = '{dice.global_mode()}'"
@@ -29,8 +29,12 @@ class RandomSchema:
         self.copy_settings = dice.choice([self.source_settings, other])
         self._databases = {dice.name("d"): dice.collation() for _ in range(3)}
         names = list(self._databases)[:2]  # the third stays empty
-        parts = [RandomTable(dice, dice.choice(names), zone).part() for _ in range(_TABLES)]
-        parts += [large_table(dice, dice.choice(names), rows) for rows in _LARGE_ROWS]
+        parts = [
+            RandomTable(dice, dice.choice(names), zone).part() for _ in range(_TABLES // 3 if is_small else _TABLES)
+        ]
+        parts += [
+            large_table(dice, dice.choice(names), rows) for rows in (_LARGE_ROWS[-1:] if is_small else _LARGE_ROWS)
+        ]
         parts += [kind(dice, dice.choice(names)) for kind in object_kinds(dice)]
         self.parts: dict[int, Part] = dict(enumerate(parts))
         self.to_change = set(dice.sample(range(len(parts)), len(parts) * 2 // 3))
