@@ -64,6 +64,7 @@ STORED: list[tuple[str, str, Json]] = [
     ("lossy_boots", "lossy_boots", {"db2:3306": 1000}),
     ("repeated_gtids", "repeated_gtids", {"db2:3306": "0-1-5"}),
     ("quick_skips", "quick_skips", {"db2:3306": "0-1-6"}),
+    ("altered_tables", "altered_tables", {"count": 2, "tables": [[1, "", ""], [2, "d", "t"]], "gtids": ["0-1-6"]}),
     ("rows_only", "rows_only", ["0-1-6", False, 2]),
     ("open_statements", "open_statements", [2, [B]]),
     ("comparisons", "comparisons", {"db2:3306": ["server_id:2", 1000]}),
