@@ -260,7 +260,9 @@ class Node:
         logins = StaleLogins(cluster, connections.stale_logins)
         failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users, logins.current)
         errant_files = ErrantFiles(config, cluster, self._archive)
-        healer = Healer(failover.topology, NodeServices(cluster, connections, errant_files, self._find))
+        healer = Healer(
+            failover.topology, failover.doubts, NodeServices(cluster, connections, errant_files, self._find)
+        )
         self._release_source = partial(release_source, failover.topology, cluster, (healer.thread, failover.thread))
         commands = AdminCommands(
             live, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, table_filters

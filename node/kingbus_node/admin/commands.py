@@ -25,6 +25,7 @@ from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, le
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.options import REJOIN_KEY, STALL_CAUSES
+from kingbus_node.cluster.proofs import has_proof, without_proof
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
@@ -322,13 +323,13 @@ class AdminCommands:
 
     @_on_leader("forget_filtered")
     def forget_filtered(self, replica: str) -> None:
-        """Stop treating a server as a filtered replica, because its data has been replaced."""
+        """Forget what is known about a server's rows, because its data has been replaced."""
 
         def change(metadata: Metadata) -> Changes:
-            if replica not in dict(metadata.filtered_replicas):
+            if replica not in dict(metadata.filtered_replicas) and not has_proof(metadata, replica):
                 advice = Message("for the replicas' IDs and table filters, run ", suggest("replicas list", "--all"))
                 raise CommandRejected(f"there is no filtered replica {replica!r}", Rejection.NOT_FOUND, advice=advice)
-            return without_filtered(metadata, replica)
+            return without_filtered(metadata, replica) | without_proof(metadata, replica)
 
         self._ingest.metadata.commit(self._cluster.leader_term(), change, "the list of filtered replicas")
 

@@ -405,6 +405,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",
         "compared_at": "When its rows were last compared with the source's, as Unix time; null if never.",
         "proved": "Whether a replica is known to have the source's rows.",
+        "differs": "Whether a comparison has found other rows or objects than the source's.",
         "comparing": "Whether the leader is comparing its rows with the source's, or is about to.",
         "comparison_error": "Why the leader's comparisons of it fail; empty if they do not.",
         "rejoin": "The last automatic rejoin of a former source; null for another server, or if rejoining is manual.",

@@ -474,9 +474,18 @@ def _server_problems(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             _polling_problem(server, name)
             or _rejoin_problem(server, name)
             or _replica_problem(server, name, is_protected=is_protected)
+            or _comparison_problem(server, name)
         )
         if problem is not None:
             yield problem
+
+
+def _comparison_problem(server: ServerHealth, name: str) -> StatusProblem | None:
+    """Return why the leader cannot compare a server that can be promoted. Of any other, its obstacle says that."""
+    if not server.comparison_error or (server.obstacle and not server.reads_only):
+        return None
+    summary = f"{name} cannot be compared with the source"
+    return StatusProblem(ProblemCode.COMPARISON_FAILS, summary, server.comparison_error)
 
 
 def _polling_problem(server: ServerHealth, name: str) -> StatusProblem | None:

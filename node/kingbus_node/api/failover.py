@@ -74,6 +74,7 @@ class ServerHealth:
     was_source: bool = False
     purge_obstacle: str = ""
     proved: bool = False
+    differs: bool = False
     comparing: bool = False
     comparison_error: Text = ""
 

@@ -129,6 +129,8 @@ class ProblemCode(StrEnum):
     """A server that is listed for reads only takes none."""
     CANDIDATE_NOT_PROMOTABLE = auto()
     """A candidate cannot be promoted, but another one can."""
+    COMPARISON_FAILS = auto()
+    """The leader cannot compare a server with the source. It is still promoted, or takes reads, as before."""
     CANDIDATE_LAGGING = auto()
     """A candidate is so far behind that a failover to it would be slow."""
 

@@ -11,6 +11,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.table_map import DEFINITION_AT, mapped_name
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.walk import LoggedEvent, walk_events
+from kingbus_node.dbserver.behaviour.read import read_behaviour
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import short_dump
 from kingbus_node.dbserver.dialect import Dialect, quote
@@ -23,6 +24,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.facts.variables import read_variable, read_variables
 from kingbus_node.dbserver.provider_objects import is_provider_object
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole
 from kingbus_node.util.addresses import Address
 
@@ -74,6 +76,11 @@ def read_external(server: Queries) -> External:
         scheduler_on=variables.get("event_scheduler") == "ON",
         enabled_events=events,
     )
+
+
+def read_external_behaviour(server: Queries, found: External) -> Behaviour | None:
+    """Return the behaviour of the server that was `found`, or that of another cluster's source if it states one."""
+    return found.role.behaviour if isinstance(found, ExternalCluster) else read_behaviour(server)
 
 
 def _enabled_events(server: Queries) -> frozenset[str]:

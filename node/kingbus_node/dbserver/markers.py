@@ -1,8 +1,7 @@
 """The marks that a command leaves on a server, outside its binlog, so that the nodes and other commands do not rely on
 that server's data.
 
-The nodes' account may read no table, but it sees every database. So all that the nodes need to know is in
-information_schema.SCHEMATA.
+All that the nodes need to know is in information_schema.SCHEMATA, so that a poll opens no table.
 """
 
 from enum import StrEnum

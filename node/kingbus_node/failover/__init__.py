@@ -21,6 +21,12 @@ Detecting a failed source. `faults` judges the source and whether applications a
 finish. Tests: ``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
 ``tests/integration/failover/test_crashed_source.py``, ``tests/simulation/failover/test_hosts.py``.
 
+Whether a candidate is a faithful copy. `proof` has the verdict, and `cluster.proofs` its evidence on the rows.
+`comparison_decisions` decides which server `healing` compares next, in pure functions. `behaviour_watch` reads each
+server's behaviour and carries the source's settings, and `same_behaviour` does that in a promotion. Tests:
+``tests/unit/failover/test_proof.py``, ``tests/simulation/failover/test_proof.py``,
+``tests/integration/failover/test_proof.py``.
+
 Candidates that may lack rows. `observation` has the signs, and `doubts` enters them in the record of
 `cluster.filtered_replicas`. The signs come from `failed_transactions`, `missing_databases`,
 `dbserver.managed.quick_skips` and `dbserver.managed.repeated_transactions`. Tests:

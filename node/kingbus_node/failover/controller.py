@@ -14,7 +14,7 @@ The rules:
    source is added before it becomes writable, and is removed as soon as the condition stops holding.
 6. Each decision is a pure function of one `Observation`. A server is polled again before its clients are shut out.
 7. Once the source has left its address, applications are routed there only after a poll has identified it again.
-8. A candidate that was seen in a state that can skip rows is promoted only after a comparison or a rebuild (`doubts`).
+8. A server is promoted only on proof that it has the source's rows, and behaves as the source does (`proof`).
    A source that may have lost rows in a crash stays fenced until it is replaced.
 9. A standby changes only its own servers, and promotes one only in a takeover that the user has requested (`standby`).
 """
@@ -66,6 +66,7 @@ from kingbus_node.failover.purge import BinlogPurger
 from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour
 from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
@@ -125,7 +126,7 @@ class FailoverController:
         self._purger = BinlogPurger(self.topology)
         self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
         self._external_watch = ExternalWatch(self.topology)
-        self.takeover = TakeoverCommand(self.topology, self._run_to_end)
+        self.takeover = TakeoverCommand(self.topology, cluster.leader_term, self._run_to_end)
         self._requested_takeover = RequestedTakeover(self.topology, self._request_promotion)
         self.hand_over = HandOverCommand(self.topology, switcher, self._run_to_end)
         self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
@@ -173,10 +174,11 @@ class FailoverController:
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
-        seen = self.topology.observe_for_promotion()
+        seen = self.topology.observe_for_command()
         _refuse_in_standby(seen)
         if accept_loss and self._names_doubted_source(seen, to):
-            self.topology.record(leader_term, lambda old: without_lossy_boot(old, seen.source))
+            # The candidates may have rows that it has lost, so they are compared again.
+            self.topology.record(leader_term, lambda old: without_lossy_boot(old, seen.source) | Metadata.proofs.to({}))
             return _kept_source(seen.source)
         promotion = self._find_running(seen, to, accept_loss=accept_loss)
         if promotion is None:
@@ -255,7 +257,7 @@ class FailoverController:
             return False
 
     def dry_run(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
-        seen = self.topology.observe_for_promotion()
+        seen = self.topology.observe_for_command()
         _refuse_in_standby(seen)
         if accept_loss and self._names_doubted_source(seen, to):
             return _kept_source(seen.source)
@@ -263,15 +265,26 @@ class FailoverController:
             return finished
         target = self._choose_candidate(seen, to, accept_loss=accept_loss, dry_run=True)
         former = seen.source
+        if seen.is_managed:
+            self._check_behaviour_now(seen, target)
         steps = planned_steps(self.topology, target, former, seen.reader.lag_seconds)
         notes = [
             seen.possible_loss(),
-            describe_accepted_doubt(target) if seen.why_doubted(target, seen.status(target)) else None,
+            describe_accepted_doubt(target) if seen.is_in_doubt(target) else None,
         ]
         if seen.status(former) is not None:
             with contextlib.suppress(ServerError), self.topology.connect(former) as server:
                 notes.append((sessions := server.long_writes()) and blocked_message(former, sessions))
         return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, notes)))
+
+    def _check_behaviour_now(self, seen: Observation, target: Address) -> None:
+        """Ask the servers as a switchover would, and change neither. Raises CommandRejected."""
+        topology = self.topology
+        if not seen.is_source_overdue:
+            with contextlib.suppress(ServerError), topology.connect(seen.source) as source:
+                record_source_behaviour(topology, self._cluster.leader_term(), source)
+        with as_rejection(), topology.connect(target) as server:
+            check_behaviour(topology, target, server, dry_run=True)
 
     def drain(self, name: str, *, undo: bool) -> DrainResult:
         """Drain a server and wait until it can be stopped, or `undo` that. Raises CommandRejected."""
@@ -491,7 +504,8 @@ class FailoverController:
         unprotected = {} if self.topology.is_polled else Metadata.protected.to(())
         routes = Metadata.writable.to(None) | Metadata.read_route.to(ReadRoute())
         unwatched = without_lossy_boot(self.topology.metadata, self.topology.source())
-        unwatched |= Metadata.open_statements.to(None)
+        unwatched |= Metadata.open_statements.to(None) | Metadata.proofs.to(None)
+        unwatched |= Metadata.behaviour.to(None) | Metadata.volatile_settings.to(())
         return routes | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected | unwatched
 
     def _run_promotion(self, leader_term: LeaderTerm) -> None:

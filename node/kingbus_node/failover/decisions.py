@@ -77,7 +77,7 @@ def describe_doubted_source(seen: Observation) -> Message:
         return Message(f"{problem}: ", promote)
     keep = suggest("source promote", seen.source, "--accept-loss")
     others = [at for at in seen.polls if at != seen.source and not seen.is_reads_only(at)]
-    if not all(seen.why_doubted(at, seen.poll(at).status) for at in others):
+    if not all(map(seen.is_in_doubt, others)):
         last_resort = Message("If none can be repaired, keep the source with ", keep)
         return Message(f"{problem}: ", promote, ", once a candidate is ready. ", last_resort)
     problem += ", and no candidate is known to have all rows"
@@ -172,7 +172,7 @@ def _only_doubted(seen: Observation) -> list[Address]:
     """Return the candidates whose only obstacle is that they may lack rows."""
     doubted = []
     for endpoint, reasons in seen.obstacles().items():
-        if (status := seen.status(endpoint)) is not None and (doubt := seen.why_doubted(endpoint, status)):
+        if (status := seen.status(endpoint)) is not None and (doubt := seen.verdict(endpoint, status).doubt):
             harmless = {doubt}
             # The nodes refuse a replica that has missed an import. That is no obstacle if it has the whole log.
             if status.upstream is not None and not status.upstream.lasting_problem and not seen.missing_count(endpoint):

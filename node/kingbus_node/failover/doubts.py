@@ -1,4 +1,4 @@
-"""Keeps the log's record of the candidates that may lack rows, and of when each was compared with the source.
+"""Keeps the log's evidence on the rows of each managed server: its proof, and any sign that it lacks rows.
 
 A poll shows a replication filter only while it is set, but the rows that it has skipped stay missing. So the leader
 records each sign (`Observation.sign_of_drift`), and only a comparison or a rebuild removes that record. The one
@@ -14,16 +14,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, replica_id, with_doubt, without_doubt
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.proofs import find_proof, read_proofs
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.failed_transactions import FailureWatch
 from kingbus_node.failover.lost_region import rewound_servers, without_unrewound
 from kingbus_node.failover.missing_databases import MissingDatabases
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.parallel_hazards import open_statements
+from kingbus_node.failover.proof import ComparisonAttempt
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.store.metadata import Changes, LastComparison, Metadata
+from kingbus_node.store.metadata import Basis, Changes, LastComparison, Metadata, Proof
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -45,6 +48,7 @@ class DoubtRecorder:
         self._missing_databases = MissingDatabases()
         self._signs_at: dict[str, float] = {}  # the `LastPoll.at` of the last recorded sign, by identity
         self._failures = FailureWatch(topology)
+        self._altered = 0, math.inf  # the `AlteredTables.count`, and when this leader first saw it
 
     def reset(self) -> None:
         self._failures.reset()
@@ -52,6 +56,8 @@ class DoubtRecorder:
     def record_signs(self, leader_term: LeaderTerm) -> None:
         seen = self._topology.observe()
         self._failures.follow(leader_term, seen)
+        if (count := seen.metadata.altered_tables.count) != self._altered[0]:
+            self._altered = count, runtime.monotonic()
         # Each poll counts once, so that one from before a rebuild or a comparison does not renew the doubt.
         signs = {
             endpoint: (poll.status.identity.key, doubt)
@@ -67,6 +73,7 @@ class DoubtRecorder:
             changes = Metadata.lossy_boots.to(lossy_boots(seen, old))
             changes |= _lasting_signs(seen)
             changes |= Metadata.open_statements.to(open_statements(seen.metadata, replicas))
+            changes |= Metadata.proofs.to(valid_proofs(seen, old, int(runtime.time())))
             changes |= without_doubt(old, old.source.identity)
             if rewound := rewound_servers(seen):
                 changes |= without_unrewound(old, rewound)
@@ -105,9 +112,15 @@ class DoubtRecorder:
         equal: bool,
         clears_mark: bool,
         uncopied_accounts: Sequence[str] | None = None,
+        altered: int | None = None,
     ) -> None:
-        """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected."""
+        """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected.
+
+        `altered`: the `AlteredTables.count` at that time, if the caller knows it.
+        """
         started = runtime.monotonic() - seconds
+        count, counted_at = self._altered
+        covered = altered if altered is not None else count if counted_at < started else 0
         seen = self._topology.observe_for_promotion() if self._topology.is_managed else self._topology.observe()
         endpoint = next((at for at, poll in seen.polls.items() if poll.identity_key == identity), None)
         is_candidate = endpoint not in (None, seen.source) and seen.is_managed
@@ -122,8 +135,12 @@ class DoubtRecorder:
             )
 
         def change(old: Metadata) -> Changes:
-            last = LastComparison(identity, int(runtime.time()))
-            changes = Metadata.comparisons.to({**old.comparisons, str(endpoint): last}) if is_candidate else {}
+            now = int(runtime.time())
+            changes: Changes = {}
+            if is_candidate:
+                changes |= Metadata.comparisons.to({**old.comparisons, str(endpoint): LastComparison(identity, now)})
+            if is_candidate and equal:
+                changes |= _with_proof(seen, old, str(endpoint), Proof(identity, Basis.COMPARISON, now, covered))
             if uncopied_accounts is not None and old.settings.standby:
                 changes |= Metadata.uncopied_accounts.to(uncopied_accounts)
             if not equal:
@@ -133,6 +150,58 @@ class DoubtRecorder:
             return changes | without_doubt(old, identity) if clears_mark else changes
 
         self._topology.record(leader_term, change)
+        if endpoint is not None and not seen.attempt(endpoint).is_running:  # the leader's own failures are outdated
+            self._topology.note_comparison(endpoint, ComparisonAttempt())
+
+    def record_equal_tables(self, leader_term: LeaderTerm, endpoint: Address, identity: str, altered: int) -> None:
+        """Record that a server's tables are equal, which were altered up to the `AlteredTables.count` `altered`."""
+
+        def change(old: Metadata) -> Changes:
+            if (proof := find_proof(old, endpoint, identity)) is None:
+                return {}
+            return Metadata.proofs.to({**read_proofs(old), str(endpoint): proof._replace(altered=altered)})
+
+        self._topology.record(leader_term, change)
+
+
+def valid_proofs(seen: Observation, old: Metadata, now: int) -> dict[str, Proof]:
+    """Return the new value of `Metadata.proofs`: those that still hold, and the source's."""
+    if old.awaits_source:  # they are from the archive, and about servers that may be gone
+        return {}
+    in_doubt = {replica for replica, cause in old.filtered_replicas if cause != Doubt.FAILED_TRANSACTION}
+    proofs = {}
+    for server, stored in read_proofs(old).items():
+        endpoint = Address.parse(server)
+        status = seen.poll(endpoint).current
+        proof = stored._replace(identity=status.identity.key) if status and not stored.identity else stored
+        is_empty = status is not None and endpoint != seen.source and _is_empty(status, seen)
+        if replica_id(proof.identity) not in in_doubt and not is_empty:
+            proofs[server] = proof
+    source = old.source.key
+    if old.settings.standby or seen.poll(seen.source).identity_key != source:  # a switch changes them in turn
+        return proofs
+    own = proofs.get(str(seen.source))
+    if own is None or own.identity != source or find_doubt(old, source):
+        # Nothing ties this source to the server with which the others were compared.
+        own = Proof(source, Basis.SOURCE, now)
+        proofs = {}
+    return proofs | {str(seen.source): own._replace(altered=old.altered_tables.count)}
+
+
+def _is_empty(status: PolledServer, seen: Observation) -> bool:
+    """Return whether a server has lost its data. A MariaDB keeps its identity then."""
+    has_gtids = status.gtids.executed or status.gtids.applied
+    return bool(seen.state.executed) and not (has_gtids or status.upstream or status.unfinished)
+
+
+def _with_proof(seen: Observation, old: Metadata, server: str, proof: Proof) -> Changes:
+    """Return the change for a server that equals the source. That proves the source for the time after its own."""
+    proofs = valid_proofs(seen, old, proof.time)
+    if (earlier := proofs.get(server)) is not None and earlier.identity == proof.identity:
+        proof = proof._replace(altered=max(proof.altered, earlier.altered))
+    if not old.settings.standby and (own := proofs.get(str(seen.source))) is not None:
+        proofs[str(seen.source)] = own._replace(basis=Basis.SOURCE, time=proof.time)
+    return Metadata.proofs.to(proofs | {server: proof})
 
 
 def after_rejoin(old: Metadata, endpoint: Address, identity: str, *, is_rebuilt: bool) -> Changes:

@@ -7,7 +7,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.external_source import External, ExternalServer, count_open_writes, has_commits_after
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.failover.external_watch import first_external, poll_external
+from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.standby import (
     QUIET_SECONDS,
@@ -47,6 +47,7 @@ class EndOfWrites:
             with first_external(topology) as connection:
                 found = poll_external(connection)
                 why = why_still_writing(topology.observe(), connection, found, request.application_stopped)
+                record_external_behaviour(topology, leader_term, connection, found)
         except ServerError as error:
             _refuse_unless_lost(topology, request, error)
             return None

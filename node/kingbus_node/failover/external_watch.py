@@ -15,13 +15,15 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.comparison.compare import compare
-from kingbus_node.dbserver.errors import Refused, ServerError
-from kingbus_node.dbserver.external_source import External, has_commits_after, read_external
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+from kingbus_node.dbserver.external_source import External, has_commits_after, read_external, read_external_behaviour
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.failover.applied_lag import LagMeter
+from kingbus_node.failover.behaviour_watch import READ_INTERVAL
 from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import log_lacks
 from kingbus_node.failover.rounds import repeating
-from kingbus_node.failover.standby import event_changes
+from kingbus_node.failover.standby import event_changes, may_take_source_back
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime
@@ -71,6 +73,13 @@ def ask_external(topology: Topology) -> External:
         return poll_external(connection)
 
 
+def record_external_behaviour(topology: Topology, leader_term: LeaderTerm, server: Queries, found: External) -> None:
+    """Record how the source of a standby behaves now. Raises ServerError."""
+    # After a hand-over, the other side is a replica until it takes over, and the cluster may take its own source back.
+    if not may_take_source_back(topology.observe()) and (behaviour := read_external_behaviour(server, found)):
+        topology.record(leader_term, lambda old: Metadata.behaviour.to(behaviour) if old.settings.standby else {})
+
+
 class ExternalWatch:
     """Tells `Topology` of each poll. One thread calls `running` and, inside it, `start_if_needed`."""
 
@@ -82,6 +91,7 @@ class ExternalWatch:
         self._settings: SourceSettings | None = None  # those of the connection
         self._lag = LagMeter()
         self._due_at = 0.0
+        self._behaviour_at = 0.0  # when it is next read
         self._harmless: ExecutedSet | None = None  # the old source's GTIDs when it last had only heartbeats to add
 
     @contextlib.contextmanager
@@ -117,6 +127,10 @@ class ExternalWatch:
             self._note(found, started)
             if is_standby:
                 self._record_events(leader_term, found)
+                if started >= self._behaviour_at and topology.metadata.promotion is None:
+                    self._behaviour_at = started + READ_INTERVAL
+                    with contextlib.suppress(QueryError):  # a system table is locked
+                        record_external_behaviour(topology, leader_term, connection, found)
             else:
                 self._record_late_commits(leader_term, connection.endpoint, found)
         except ServerError as error:

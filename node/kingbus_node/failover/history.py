@@ -42,7 +42,7 @@ def announce_failover(
     else:  # it failed less than a poll ago
         reason = "the source was unreachable"
     target = Address.parse(request.to)
-    protected = (is_switchover or seen.is_protected) and not seen.why_doubted(target, seen.poll(target).status)
+    protected = (is_switchover or seen.is_protected) and not seen.is_in_doubt(target)
     failover = StoredFailover(
         int(runtime.time()), str(former), request.to, reason, request.automatic, protected, request.number
     )

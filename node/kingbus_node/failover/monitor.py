@@ -24,6 +24,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.worker_deadlocks import ApplierKeeper
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.backlog import Backlog, BacklogMeter
+from kingbus_node.failover.behaviour_watch import BehaviourPoll, BehaviourWatch
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.failover.unused_domains import DomainFinder, UnusedDomains
@@ -78,6 +79,7 @@ class LastPoll:
     earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
     was_at_risk: bool = False  # in this poll, or in an earlier one since which the log has not ended its protection
     awaited_lock: str = ""  # the one that has kept its applier waiting for some seconds, with the sessions that hold it
+    behaviour: BehaviourPoll | None = None  # None without failover, and while a command changes the server
 
     @property
     def current(self) -> PolledServer | None:
@@ -186,6 +188,7 @@ class _Poller:
         self._ip: str | None = None
         self._server: ManagedServer | None = None  # the connection, while there is one
         self._applier: ApplierKeeper | None = None  # for that connection
+        self._behaviour: BehaviourWatch | None = None  # likewise
         self._account_problem: Text | None = None  # of the replication account, as of its last check
         self._account_check_at = 0.0  # when it is next checked
         self._lost_accounts: tuple[str, ...] = ()  # as of the last time that the grant tables could be read
@@ -244,6 +247,7 @@ class _Poller:
         may_change = not self._interrupter.stopped.is_set() and self._may_change(self._endpoint, status)
         assert self._applier is not None
         awaited_lock = self._applier.check(status, is_lagging=self.last_poll.lag.at_least > 0, may_change=may_change)
+        behaviour = self._check_behaviour(status, may_change=may_change)
         if may_change:
             if status.starts_fenced is False:
                 with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
@@ -253,7 +257,18 @@ class _Poller:
             self._disconnect()
         if self._is_comparable(self._endpoint, status):
             poll = self._compare_with_log(status, started, state, log_gtids)
-            self.last_poll = replace(poll, awaited_lock=awaited_lock)
+            self.last_poll = replace(poll, awaited_lock=awaited_lock, behaviour=behaviour)
+
+    def _check_behaviour(self, status: PolledServer, *, may_change: bool) -> BehaviourPoll | None:
+        """Return the behaviour of a server that may be or become the source. A candidate gets the source's settings."""
+        failover = self._settings.failover
+        metadata = self._log.state.metadata
+        is_source = status.identity.key == metadata.source.key
+        if failover.mode == "off" or (self._endpoint in failover.read_replicas and not is_source):
+            return None
+        is_candidate = may_change and status.upstream is not None and not is_source
+        assert self._behaviour is not None
+        return self._behaviour.check(status, metadata.behaviour if is_candidate else None, failover.accept_differences)
 
     def _connection(self) -> ManagedServer:
         """Return the connection. Open a new one if there is none, or if changed settings require that."""
@@ -267,6 +282,7 @@ class _Poller:
                 self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
             )
             self._applier = ApplierKeeper(self._endpoint, self._server)
+            self._behaviour = BehaviourWatch(self._endpoint, self._server)
             self._account_check_at = self._grant_tables_at = 0.0
             self._binlog_filters = None
             self._whole = None

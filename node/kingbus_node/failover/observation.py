@@ -23,6 +23,7 @@ from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
+from kingbus_node.failover.proof import ComparisonAttempt, Verdict, is_inherited, why_behaves_otherwise, why_uncompared
 from kingbus_node.failover.protection import (
     Reason,
     against_options,
@@ -30,6 +31,7 @@ from kingbus_node.failover.protection import (
     is_repointing,
     is_this_cluster,
     rebuild_command,
+    why_marked,
     why_no_failover,
 )
 from kingbus_node.failover.restarts import recent_restarts
@@ -64,6 +66,7 @@ class Observation:
     host_silence: HostSilence | None = None  # of `source`
     is_behind_proxy: bool = False  # so `failover.source_watch` cannot watch `source`
     external: ExternalPoll = field(default_factory=ExternalPoll)  # of a standby's source, which is not in `polls`
+    comparisons: Mapping[Address, ComparisonAttempt] = field(default_factory=dict)
 
     @property
     def metadata(self) -> Metadata:
@@ -99,6 +102,9 @@ class Observation:
         """Return a server's status, if it has been polled recently and since it was last changed."""
         poll = self.poll(endpoint)
         return None if poll.outdated else poll.current
+
+    def attempt(self, endpoint: Address) -> ComparisonAttempt:
+        return self.comparisons.get(endpoint) or ComparisonAttempt()
 
     def with_poll(self, endpoint: Address, poll: LastPoll) -> Observation:
         """Return a copy with another poll of a server. That poll must have ended before `state` was read."""
@@ -286,13 +292,42 @@ class Observation:
             unlogged = unlogged | source.purged
         return unlogged.beyond(self.state.executed)
 
+    def verdict(self, endpoint: Address, status: PolledServer) -> Verdict:
+        """Return whether a server is a faithful copy of the source: see `failover.proof`."""
+        identity = status.identity.key
+        doubt = self._why_rows_unproved(endpoint, status)
+        obstacles = [self.why_filtered(endpoint, status), why_marked(endpoint, status, self.state)]
+        source = self.metadata.behaviour
+        poll = self.poll(endpoint).behaviour
+        is_excused = is_inherited(self.metadata, endpoint, identity)
+        if source is not None and poll is not None:
+            accepted = self.config.source.failover.accept_differences
+            obstacles += why_behaves_otherwise(
+                source, poll.behaviour, poll.refusals, accepted, excuses_unknown=is_excused
+            )
+        elif doubt is None and not (is_excused or status.unfinished):
+            whose = "the source's" if source is None else "its"
+            doubt = f"may behave otherwise than the source, because the leader has not read {whose} settings yet"
+        return Verdict(doubt, [*filter(None, obstacles)])
+
+    def is_in_doubt(self, endpoint: Address) -> bool:
+        """Return whether a server was not known to have all rows when it was last seen."""
+        status = self.poll(endpoint).status
+        return status is not None and self._why_rows_unproved(endpoint, status) is not None
+
+    def _why_rows_unproved(self, endpoint: Address, status: PolledServer) -> Text | None:
+        doubt = self.why_doubted(endpoint, status)
+        if doubt or status.marks or status.unfinished:  # their remedies end in a comparison
+            return doubt
+        return why_uncompared(self.state, endpoint, status.identity.key, self.attempt(endpoint))
+
     def why_doubted(self, endpoint: Address, status: PolledServer | None) -> Text | None:
-        """Return why a candidate may lack rows, with the remedy, or None. Only --accept-loss promotes such a server."""
+        """Return the sign that a replica lacks rows, with the remedy, or None."""
         if status is None:
             return None
         doubt = find_doubt(self.metadata, status.identity.key) or self.sign_of_drift(endpoint, status)
         if doubt is None:
-            return self._why_unrewound(endpoint, status) or self._why_uncompared(endpoint, status)
+            return self._why_unrewound(endpoint, status)
         if self.why_source_doubted():  # each remedy relies on the source's rows
             return doubt.reason
         return doubt.describe(endpoint, self.source)
@@ -303,17 +338,6 @@ class Observation:
             return None
         verify = suggest("replicas verify", endpoint, *against_options(self.state))
         return Message("may have transactions that a hand-over has discarded. To compare it, run ", verify)
-
-    def _why_uncompared(self, endpoint: Address, status: PolledServer) -> Text | None:
-        """Return the doubt about a server of a new standby that nobody has compared with the source."""
-        last = self.metadata.comparisons.get(str(endpoint))
-        is_compared = last is not None and last.identity == status.identity.key
-        if is_compared or not self.is_standby or self.metadata.known_sources:
-            return None
-        if status.upstream is None or status.unfinished:  # it has yet to be filled, which compares it
-            return None
-        command = suggest("replicas verify", endpoint, *against_options(self.state))
-        return Message(f"has not been compared with {self.source}: run ", command)
 
     def awaits_xa(self, endpoint: Address) -> bool:
         """Return whether a former source must stay fenced because of its prepared XA branches. MySQL lets a client
@@ -416,10 +440,13 @@ class Observation:
                 reasons.insert(0, filtered)
             if hazard := self.unsafe_apply(endpoint, status):
                 reasons.append(describe_unsafe_apply(status.dialect, hazard))
-            if doubted := self.why_doubted(endpoint, poll.current):
-                # Other problems must be fixed before a comparison, but a missed import causes them.
-                is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
-                reasons.insert(0 if is_cause else len(reasons), doubted)
+            if poll.current is not None and self.state.flavor in (None, status.dialect.flavor):
+                verdict = self.verdict(endpoint, status)
+                reasons += [one for one in verdict.obstacles if one not in reasons]
+                if verdict.doubt:
+                    # Other problems must be fixed before a comparison, but a missed import causes them.
+                    is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
+                    reasons.insert(0 if is_cause else len(reasons), verdict.doubt)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
             source = None if self.is_handed_over_source(endpoint, status) else source_identity(self.state)
             if status.identity.key in (*others, source):

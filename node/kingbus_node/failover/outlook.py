@@ -15,11 +15,13 @@ from kingbus_node.api.failover import (
 )
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.api.standby import Standby
+from kingbus_node.cluster.proofs import is_proved
 from kingbus_node.config.preferences import unmanaged_preferences
 from kingbus_node.dbserver.cascades import describe_cascade_risk
 from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.choice import ONLY_MANUAL, next_source, only_by_name, promote_command
+from kingbus_node.failover.comparison_decisions import Need, due_comparison, is_different
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.estimate import failover_seconds
 from kingbus_node.failover.faults import (
@@ -202,6 +204,10 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             rejoin=_rejoin(seen, at),
             restarts=len(seen.recent_restarts()) if at == seen.source else 0,
             compared_at=_compared_at(seen, at),
+            proved=_is_proved(seen, at),
+            differs=poll.status is not None and is_different(seen, poll.status),
+            comparing=_is_comparing(seen, at),
+            comparison_error=_comparison_error(seen, at),
             applied_lag_seconds=None if at == seen.source else _applied_lag(seen, poll),
             full=_is_full(seen, at),
             few_workers=_has_few_workers(seen, at),
@@ -275,6 +281,27 @@ def _may_be_empty(seen: Observation, endpoint: Address, poll: LastPoll) -> bool:
 def _compared_at(seen: Observation, endpoint: Address) -> int | None:
     last = seen.metadata.comparisons.get(str(endpoint))
     return last.time if last is not None and seen.poll(endpoint).identity_key in (None, last.identity) else None
+
+
+def _is_proved(seen: Observation, endpoint: Address) -> bool:
+    status = seen.poll(endpoint).current
+    if status is None or endpoint == seen.source or not is_proved(seen.metadata, endpoint, status.identity.key):
+        return False
+    return not (status.marks or seen.why_doubted(endpoint, status) or seen.why_filtered(endpoint, status))
+
+
+def _is_comparing(seen: Observation, endpoint: Address) -> bool:
+    """Return whether a comparison is running, or one that a server cannot do without is only waiting for its turn."""
+    attempt = seen.attempt(endpoint)
+    due = due_comparison(seen, endpoint, 0)
+    is_awaited = due is not None and due.need <= Need.NO_PROOF and not _comparison_error(seen, endpoint)
+    return attempt.is_running or is_awaited
+
+
+def _comparison_error(seen: Observation, endpoint: Address) -> Text:
+    """Return why the leader cannot compare a server. The first failure often passes by itself."""
+    attempt = seen.attempt(endpoint)
+    return attempt.error if attempt.failures > 1 and seen.is_managed and endpoint != seen.source else ""
 
 
 def _rejoin(seen: Observation, endpoint: Address) -> AutomaticRejoin | None:

@@ -24,9 +24,10 @@ from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.lost_region import without_unrewound
 from kingbus_node.failover.monitor import unapplied_gtids
-from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
+from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
+from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour, restore_settings
 from kingbus_node.failover.state import closing_route, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
@@ -138,6 +139,7 @@ class PromotionRunner:
         with self._switcher.lock.hold(f"{source} is handing over to {request.to}"):
             if (old := self._connect_old_source(request, source)) is not None:
                 with topology.changing(source), old:
+                    record_source_behaviour(topology, leader_term, old)  # the other cluster takes it from there
                     self._stop_writes(leader_term, request, source, old, progress)
             elif not (seen := topology.observe()).is_protected and not request.accept_loss:
                 raise CommandRejected(seen.describe_loss(), advice=Message("First run ", suggest("source promote")))
@@ -197,6 +199,7 @@ class PromotionRunner:
             if request.is_takeover:
                 end_of_writes = self._await_end_of_writes(leader_term, request, progress)
                 progress.is_switchover = end_of_writes is not None
+                check_behaviour(self._topology, target, server)
             else:
                 progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
             with self._switcher.paused(leader_term):
@@ -252,6 +255,9 @@ class PromotionRunner:
             with self._topology.changing(source), old:
                 with progress.step(Stage.CATCH_UP, request.to):
                     self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
+                with contextlib.suppress(Disconnected):  # the next step notices that too
+                    record_source_behaviour(self._topology, leader_term, old)
+                check_behaviour(self._topology, Address.parse(request.to), server)
                 try:
                     is_complete = self._stop_writes(leader_term, request, source, old, progress)
                 except Disconnected as error:
@@ -482,16 +488,15 @@ class PromotionRunner:
         seen = self._topology.observe()
         errant = seen.errant_gtids(status)
         lost = why_not_replica(target, status, seen.state)
-        filtered = seen.why_filtered(target, status)
-        marked = why_marked(target, status, seen.state)
+        verdict = seen.verdict(target, status)
         why_errant = describe_errant(target, errant) if errant else None
-        findings: list[Text | None] = [marked, filtered, status.backup, lost, why_errant]
+        findings: list[Text | None] = [*verdict.obstacles, status.backup, lost, why_errant]
         reasons: list[Text] = [*status.blockers, *status.other_readers, *(found for found in findings if found)]
-        if doubted := seen.why_doubted(target, status):
+        if verdict.doubt:
             if request.accept_loss:
                 progress.warnings.append(describe_accepted_doubt(target))
             else:
-                reasons.append(doubted)
+                reasons.append(verdict.doubt)
         if status.is_drained:
             reasons = [describe_drained(target)]
         if reasons:
@@ -551,13 +556,15 @@ class PromotionRunner:
             server.flush_commits(self._topology.deadline())
             rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
             progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
+        settings, refusals = restore_settings(self._topology, target, server, status)
+        progress.warnings += refusals
         server.enable_semi_sync(self._topology.deadline())
         with progress.step(Stage.CONNECT, target):
             self._await_acknowledged(leader_term, target, server)
         metadata = self._topology.metadata
         safe = {} if status.other_readers else with_protected(metadata, target)
         known = with_known_source(metadata, target, status)
-        self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
+        self._topology.record(leader_term, safe | known | settings | Metadata.next_sources.to(()))
         if str(target) in metadata.unrewound.servers:  # the user has accepted its data
             self._topology.record(leader_term, lambda old: without_unrewound(old, [str(target)]))
         try:

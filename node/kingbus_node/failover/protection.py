@@ -17,7 +17,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST
-from kingbus_node.dbserver.managed.requirements import describe_lossy_flush
+from kingbus_node.dbserver.managed.requirements import NO_SEMI_SYNC_PLUGIN, describe_lossy_flush
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import Mark, replace_command
@@ -93,7 +93,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
         return
     marked = why_marked(endpoint, status, state)
     found: list[Text | None] = [marked, *status.blockers, *status.other_readers, status.backup]
-    yield from filter(None, found)
+    yield from (_with_advice(endpoint, problem) for problem in found if problem)
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
     if str(endpoint) in state.metadata.skipped:
@@ -171,7 +171,7 @@ def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> Me
 def rebuild_command(endpoint: Address, state: LogState) -> Suggestion:
     if _follows_cluster(state):
         return suggest("source rejoin", endpoint, "--rebuild", "--from", "HOST:PORT", "--source-defaults-file", "FILE")
-    return suggest("source rejoin", endpoint, "--rebuild", "--from", _donor(state))
+    return suggest("source rejoin", endpoint, "--rebuild", *_from_source(state))
 
 
 def against_options(state: LogState) -> Sequence[str]:
@@ -192,13 +192,20 @@ def mark_remedy(endpoint: Address, mark: Mark, state: LogState) -> Message:
     return Message(verb, verify, ". ", OTHER_CLUSTERS_SOURCE.removesuffix("."))
 
 
-def _donor(state: LogState) -> str:
-    """Return the server from which a suggested command copies the data, because there may be no backup."""
-    endpoints = state.metadata.settings.configured.get("endpoints")
-    if state.metadata.settings.standby and not state.metadata.source.clusters and isinstance(endpoints, list):
-        return str(endpoints[0])
-    source = state.metadata.known_sources.get(str(state.metadata.source.server_id))
-    return "SOURCE:PORT" if source is None else source.address
+def _from_source(state: LogState) -> Sequence[str]:
+    """Return the option with which a suggested command copies the source, because there may be no backup."""
+    metadata = state.metadata
+    if not metadata.settings.standby and (known := metadata.known_sources.get(str(metadata.source.server_id))):
+        return "--from", known.address
+    endpoints = metadata.settings.configured.get("endpoints")
+    return ("--from", str(endpoints[0])) if isinstance(endpoints, list) and not _follows_cluster(state) else ()
+
+
+def _with_advice(endpoint: Address, problem: Text) -> Text:
+    """Complete a problem of `dbserver.managed.requirements`, which do not know the server's address."""
+    if problem != NO_SEMI_SYNC_PLUGIN:
+        return problem
+    return Message(problem, ": run ", suggest("source install-plugin", endpoint, "semi-sync"))
 
 
 def describe_errant(endpoint: Address, errant: str) -> Message:
@@ -221,7 +228,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
         return Message(
             "may lack the source's data: it is not a replica, and neither it nor the source has GTIDs to compare "
             "yet. If it is empty, fill it with ",
-            suggest("replicas add", endpoint, "--from", _donor(state)),
+            suggest("replicas add", endpoint, *_from_source(state)),
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"
@@ -351,7 +358,7 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
         yield f"{source} {describe_lossy_flush(status.dialect)}"
     problems: list[Text | None] = [*status.risks, *status.blockers, why_starts_unfenced(source, status, state)]
     for problem in filter(None, dict.fromkeys(problems)):
-        yield Message(f"{source} ", problem)
+        yield Message(f"{source} ", _with_advice(source, problem))
 
 
 def unprotected_reasons(

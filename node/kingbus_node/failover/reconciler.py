@@ -58,6 +58,8 @@ class TopologyReconciler:
         self._topology.record_startup(leader_term, source, status)
         if decision.takes_writes:
             changes = Metadata.writable.to(Writable(str(source))) | event_metadata(status)
+            if (poll := seen.poll(source).behaviour) is not None:
+                changes |= Metadata.behaviour.to(poll.behaviour)
             known = seen.metadata.writable  # the route may be withdrawn meanwhile
             self._topology.record(
                 leader_term,

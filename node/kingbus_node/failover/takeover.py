@@ -4,6 +4,7 @@
 """
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.api.failover import Step
@@ -11,12 +12,12 @@ from kingbus_node.api.standby import TakeoverResult
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.external_source import ExternalServer
-from kingbus_node.dbserver.session_defaults import differing_session_defaults, read_session_defaults
 from kingbus_node.failover.end_of_writes import why_still_writing
-from kingbus_node.failover.external_watch import first_external, poll_external
+from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
 from kingbus_node.failover.next_steps import MOVE_PAGE, steps_after_takeover
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import RequestPromotion, RunPromotion
+from kingbus_node.failover.same_behaviour import check_behaviour
 from kingbus_node.failover.standby import (
     choose_target,
     describe_unreachable,
@@ -42,13 +43,14 @@ _RETRY_AFTER: Final = 5.0
 class TakeoverCommand:
     """Thread-safe. Raises CommandRejected."""
 
-    def __init__(self, topology: Topology, run_promotion: RunPromotion) -> None:
+    def __init__(self, topology: Topology, leader_term: Callable[[], LeaderTerm], run_promotion: RunPromotion) -> None:
         self._topology = topology
+        self._leader_term = leader_term
         self._run_promotion = run_promotion
 
     def run(self, to: str | None, *, accept_loss: bool, application_stopped: bool, dry_run: bool) -> TakeoverResult:
         """Promote a server of a standby. A repeated command joins or reports the earlier takeover."""
-        seen = self._topology.observe_for_promotion()
+        seen = self._topology.observe_for_command()
         running = seen.metadata.promotion
         takeover = seen.metadata.takeover
         is_unfinished = running is not None and running.is_takeover
@@ -71,8 +73,6 @@ class TakeoverCommand:
         warnings = [*takeover_warnings(seen, target)]
         result = self._run_promotion(running)
         seen = self._topology.observe()
-        if found is not None:  # only now, because the application was waiting
-            warnings += self._differing_defaults(target)
         takeover = seen.metadata.takeover
         assert takeover is not None  # the promotion has recorded it, and nothing deletes it
         return TakeoverResult(
@@ -103,14 +103,20 @@ class TakeoverCommand:
                 found = poll_external(connection)
                 if why := why_still_writing(seen, connection, found, application_stopped):
                     obstacles.append(why)
+                record_external_behaviour(self._topology, self._leader_term(), connection, found)
             if isinstance(found, ExternalServer) and found.is_read_only and not found.refuses_administrators:
                 warnings.append(f"administrators can still write on {seen.source}, and so can their scheduled events")
-            warnings += [] if target is None else self._differing_defaults(target)
         except ServerError as error:
             if accept_loss:
                 warnings.append(f"{seen.source} cannot be reached, so its commits after the log's end would be lost")
             else:
                 obstacles.append(describe_unreachable(seen, error))
+        if target is not None:
+            try:
+                with self._topology.connect(target) as server:
+                    check_behaviour(self._topology, target, server, dry_run=True)
+            except (ServerError, CommandRejected) as error:
+                obstacles.append(Message(error))
         return TakeoverResult(
             str(seen.source),
             None if target is None else str(target),
@@ -120,20 +126,6 @@ class TakeoverCommand:
             starting_events(seen, target),
             str(seen.state.executed or ""),
         )
-
-    def _differing_defaults(self, target: Address) -> list[Text]:
-        """Return a warning if an application's statements would behave differently on `target`."""
-        try:
-            with first_external(self._topology) as connection, self._topology.connect(target) as server:
-                old, new = read_session_defaults(connection), read_session_defaults(server.queries)
-        except ServerError as error:
-            return [f"could not compare the settings of {target} with the old source's: {error}"]
-        changes = [f"{name} ({old[name]!r} there)" for name in differing_session_defaults(old, new)]
-        if not changes:
-            return []
-        return [
-            f"applications will behave differently, as {target} differs from the old source in {', '.join(changes)}"
-        ]
 
 
 class RequestedTakeover:

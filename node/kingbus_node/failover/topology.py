@@ -17,12 +17,14 @@ from kingbus_node.dbserver.errors import Refused, ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.failover.comparison_decisions import Need, due_comparisons
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import down_after, node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
 from kingbus_node.failover.outage import HostSilence, Outage
+from kingbus_node.failover.proof import ComparisonAttempt
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.unused_domains import DomainFinder
@@ -50,6 +52,7 @@ _BARRIER_TIMEOUT: Final = 2.0
 _ROUND_WAIT: Final = 5.0
 _MAX_HEAD_START: Final = 5.0
 _REPOINT_WAIT: Final = 20.0
+_COMPARISON_WAIT: Final = 15.0
 _REPOINT_POLL_INTERVAL: Final = 0.1
 
 
@@ -89,6 +92,7 @@ class Topology:
         self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
         self._behind_proxy: Address | None = None  # the source, if its crash cannot be seen
         self._external = ExternalPoll()
+        self._comparisons: Mapping[Address, ComparisonAttempt] = {}
         self._hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
         live.subscribe(self._on_reload)
@@ -254,6 +258,7 @@ class Topology:
             host_silence=silence if silence is not None and silence.source == source else None,
             is_behind_proxy=self._behind_proxy == source,
             external=self._external,
+            comparisons=self._comparisons,
         )
 
     def _crashed_for(self, source: Address, poll: LastPoll | None) -> float | None:
@@ -321,6 +326,7 @@ class Topology:
             log_gtids=log_gtids,
             unused_domains=self._domains.find(status.gtids, before),
             earlier_xa=seen.poll(endpoint).earlier_xa,
+            behaviour=seen.poll(endpoint).behaviour,
         )
         return seen.with_poll(endpoint, poll if self.manages(endpoint) else LastPoll()), status
 
@@ -333,6 +339,17 @@ class Topology:
             runtime.sleep(_REPOINT_POLL_INTERVAL)
             seen = self.observe()
         return seen
+
+    def observe_for_command(self) -> Observation:
+        """Also wait a little for the comparisons that candidates still lack, as just after they were added."""
+
+        def awaits_comparison(seen: Observation) -> bool:
+            due = due_comparisons(seen, runtime.time())
+            return any(one.need <= Need.NO_PROOF and not seen.attempt(one.server).failures for one in due)
+
+        self.observe_for_promotion()
+        wait_until(lambda: not awaits_comparison(self.observe()), _COMPARISON_WAIT, _REPOINT_POLL_INTERVAL)
+        return self.observe_for_promotion()
 
     # Remembering what the polls do not show
 
@@ -356,6 +373,10 @@ class Topology:
     def note_external(self, poll: ExternalPoll) -> None:
         """Remember the last poll of the source in ``source.standby``."""
         self._external = poll
+
+    def note_comparison(self, endpoint: Address, attempt: ComparisonAttempt) -> None:
+        """Remember how the leader's own comparison of a server is going."""
+        self._comparisons = {**self._comparisons, endpoint: attempt}
 
     def note_outage(self, outage: Outage) -> None:
         """Remember the latest answers of the nodes and a candidate about a source that sends nothing."""
@@ -513,6 +534,8 @@ def without_servers(metadata: Metadata, names: Collection[str]) -> Changes:
         changes |= key.to([name for name in listed if name not in names])
     for boots_key, boots in ((Metadata.boots, metadata.boots), (Metadata.exact_boots, metadata.exact_boots)):
         changes |= boots_key.to({name: boot for name, boot in boots.items() if name not in names})
+    if metadata.proofs is not None:  # nobody watches a retired server for signs of a skipped row
+        changes |= Metadata.proofs.to({name: one for name, one in metadata.proofs.items() if name not in names})
     return changes
 
 

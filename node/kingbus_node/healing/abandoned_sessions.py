@@ -1,7 +1,7 @@
-"""Ends the sessions that an automatic rewind has left behind, with their locks and snapshots.
+"""Ends the sessions that a leader's rewind or comparison has left behind, with their locks and snapshots.
 
-A server does not notice that a leader's host has gone silent. Each session of an automatic rewind has a tag with the
-cluster's UUID, which no command sets, even if it uses the same account. Only the healer starts a rewind, and it waits
+A server does not notice that a leader's host has gone silent. Each session of such a job has a tag with the
+cluster's UUID, which no command sets, even if it uses the same account. Only the healer starts a job, and it waits
 for its end. So any session with that tag that the healer finds is abandoned.
 """
 
@@ -38,7 +38,7 @@ class AbandonedSessions:
 
     def end(self) -> None:
         topology = self._topology
-        if not (topology.is_managed and topology.metadata.rejoins) or runtime.monotonic() < self._due_at:
+        if not topology.is_managed or runtime.monotonic() < self._due_at:
             return
         for endpoint, poll in topology.observe().polls.items():
             if poll.current is not None and (poll.current.is_held or endpoint not in self._searched):
@@ -54,4 +54,4 @@ class AbandonedSessions:
         with topology.connect(endpoint) as server:
             for session in read_tagged_sessions(server.queries, rewind_tag(topology.metadata.cluster_uuid)):
                 server.execute(topology.deadline(), f"KILL {session}")  # after the deadline, it may be a new leader's
-                logger.warning("killed session %d on %s, which an interrupted rewind had left", session, endpoint)
+                logger.warning("killed session %d on %s, which an interrupted job had left", session, endpoint)

@@ -30,9 +30,6 @@ class RewindTask:
 class RewindRequests(Protocol):
     """The core process. It refuses every call but `finish` once the rewind must end."""
 
-    def confirm(self) -> None:
-        """Do nothing, unless the rewind must end."""
-
     def state(self) -> dict[str, Json]:
         """Return the `LogState`."""
 

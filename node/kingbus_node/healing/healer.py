@@ -1,4 +1,4 @@
-"""The leader's thread that carries out `failover.rejoin_decisions`.
+"""The leader's thread that carries out `failover.rejoin_decisions`, and runs comparisons while no rejoin is due.
 
 It is not the failover thread, and it takes no lock that a promotion of another server needs, so it delays none. All its
 state is in `Metadata.rejoins` and on the servers, so the next leader continues.
@@ -12,6 +12,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.failover.doubts import DoubtRecorder
 from kingbus_node.failover.history import open_rejoins
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.rejoin import rejoin_server
@@ -24,6 +25,7 @@ from kingbus_node.failover.rejoin_decisions import (
 )
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import AbandonedSessions
+from kingbus_node.healing.comparer import Comparer
 from kingbus_node.healing.errant_files import without_expired
 from kingbus_node.healing.rewind_process import NodeServices, RewindProcess
 from kingbus_node.raft.errors import ConsensusError
@@ -40,8 +42,9 @@ _ROUND_INTERVAL: Final = 0.2
 class Healer:
     """Rejoins the former sources, one at a time. The caller runs `thread`."""
 
-    def __init__(self, topology: Topology, node: NodeServices) -> None:
+    def __init__(self, topology: Topology, doubts: DoubtRecorder, node: NodeServices) -> None:
         self._topology = topology
+        self._comparer = Comparer(topology, doubts)
         self._node = node
         self._abandoned = AbandonedSessions(topology)
         self.thread = LeaderThread("healing", self._lead)
@@ -55,12 +58,14 @@ class Healer:
             try:
                 self._track(term)
                 if runtime.monotonic() >= start_at:
-                    self._abandoned.end()
+                    if self._topology.metadata.rejoins:
+                        self._abandoned.end()
                     self._heal(term)
+                    self._compare(term)
             except (ConsensusError, ConfigError) as error:
                 logger.debug("skipped a round of rejoining: %s", error)
             except Exception:
-                logger.exception("unexpected error while rejoining the former sources")
+                logger.exception("unexpected error while rejoining or comparing the servers")
             self.thread.wait(term, _ROUND_INTERVAL)
 
     def _track(self, term: LeaderTerm) -> None:
@@ -88,6 +93,16 @@ class Healer:
                 self._record(term, endpoint, _record_of(seen, endpoint), decision)
         if due:  # a rewind may take long, so it goes last
             self._attempt(term, min(due, key=lambda endpoint: due[endpoint] is RejoinAction.REWIND))
+
+    def _compare(self, term: LeaderTerm) -> None:
+        def must_yield(seen: Observation) -> bool:
+            decisions = (decide_rejoin(seen, Address.parse(name), runtime.time()) for name in seen.metadata.rejoins)
+            return self.thread.is_over(term) or any(one is not None and one.action is not None for one in decisions)
+
+        if self._topology.is_managed and (due := self._comparer.find_due()) is not None:
+            self._abandoned.end()  # a former leader's comparison may have left some
+            self._comparer.compare(term, due, must_yield)
+            self._abandoned.search_again()
 
     def _attempt(self, term: LeaderTerm, endpoint: Address) -> None:
         """Make an attempt, and record its failure. It has not failed if a promotion has interrupted it."""

@@ -8,7 +8,6 @@ from kingbus_node.api.failover import RejoinCheck, SavedErrant
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
@@ -17,20 +16,16 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.healing.errant_files import ErrantFiles, with_saved
-from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.healing.job_runner import JobRunner
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.store.entry import Json
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.children import ChildProcess
-from kingbus_node.util.control import ControlSocket
 from kingbus_node.util.errors import CommandRejected
 
 _FORGET_RPC: Final = "forget-replica"
 _RPC_TIMEOUT: Final = 2.0
 _BARRIER_TIMEOUT: Final = 10.0
-_WATCH_INTERVAL: Final = 0.02
-_EXIT_TIMEOUT: Final = 5.0
 _MAX_GTIDS: Final = 200  # characters in the metadata
 
 FindGtid = Callable[[str], tuple[str, int]]
@@ -56,20 +51,20 @@ class NodeServices:
         ]
 
 
-class RewindProcess:
-    """One attempt to rewind a server. It implements `RewindRequests`, and is the `Parent` of its process."""
+class RewindProcess(JobRunner):
+    """One attempt to rewind a server. It implements `RewindRequests`."""
 
     def __init__(
         self, topology: Topology, node: NodeServices, term: LeaderTerm, server: Address, is_over: Callable[[], bool]
     ) -> None:
         """`is_over` returns whether this node has stopped leading."""
+        super().__init__(RewindRequests)
         self._topology = topology
         self._node = node
         self._term = term
         self._server = server
         self._is_over = is_over
         self._promotion = topology.metadata.rejoins[str(server)].promotion
-        self._exited = runtime.Event()
         self._is_cancelled = False
         self._failure: RejoinDecision | None = after_failure(
             server, "its process has ended early: see the leader's log"
@@ -88,14 +83,7 @@ class RewindProcess:
             filtered_users=topology.observe().filtered_users,
             directory=self._node.files.empty_workspace(),
         )
-        process = ChildProcess("rewind", "kingbus_node.jobs.recovery.rewind.automatic", task, self)
-        process.start()
-        try:
-            while not self._must_end() and not self._exited.wait(_WATCH_INTERVAL):
-                pass
-        finally:
-            process.stop()
-            process.join(runtime.monotonic() + _EXIT_TIMEOUT)
+        self._run_process("rewind", "kingbus_node.jobs.recovery.rewind.automatic", task)
         return None if self._must_end() else self._failure
 
     def _must_end(self) -> bool:
@@ -107,16 +95,8 @@ class RewindProcess:
             self._is_cancelled = True
         return self._is_cancelled
 
-    def child_ready(self, _child: ChildProcess, control: ControlSocket) -> None:
-        control.serve({RewindRequests: self}, (CommandRejected, ConsensusError, ServerError, OSError))
-
-    def child_exited(self, child: ChildProcess) -> None:
-        child.stop()  # the healer decides whether there is another attempt
-        self._exited.set()
-
     def confirm(self) -> None:
-        if self._must_end():
-            raise CommandRejected("the rewind was interrupted")
+        super().confirm()
         status = self._topology.observe().poll(self._server).current
         if status is not None and status.is_drained:
             self._is_cancelled = True

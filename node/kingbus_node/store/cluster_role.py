@@ -5,10 +5,11 @@ The value is JSON, and is read by other releases: add fields, and change none.
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final
 
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.typed_json import decode, encode
 
@@ -30,6 +31,7 @@ class ClusterRole:
     disabled_events: Sequence[str] = ()
     server_ids: Sequence[str] = ()  # of its past and present sources
     took_over_at: int = 0  # Unix seconds; 0 if it never has
+    behaviour: Behaviour | None = field(default=None, metadata={"sparse": True})  # of its source
 
     @classmethod
     def of(cls, metadata: Metadata) -> ClusterRole:
@@ -38,7 +40,9 @@ class ClusterRole:
             role = Role.HANDED_OVER if has_own_source_in_log(metadata) else Role.STANDBY
         server_ids = sorted(metadata.known_sources)
         took_over_at = 0 if metadata.takeover is None else metadata.takeover.time
-        return cls(role, metadata.event_scheduler, metadata.disabled_events, server_ids, took_over_at)
+        return cls(
+            role, metadata.event_scheduler, metadata.disabled_events, server_ids, took_over_at, metadata.behaviour
+        )
 
     @classmethod
     def parse(cls, text: str | None) -> ClusterRole:

@@ -6,6 +6,7 @@ release does not know are kept.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum, auto
 from functools import cache
 from typing import Any, Literal, NamedTuple, Self, get_args, get_type_hints, overload
 
@@ -15,6 +16,7 @@ from kingbus_node.api.standby import Takeover
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import decode, encode
 
@@ -275,6 +277,23 @@ class LastComparison(NamedTuple):
     time: int  # Unix seconds
 
 
+class Basis(StrEnum):
+    """Why a server counts as having the source's rows. The values are stored."""
+
+    COMPARISON = auto()
+    SOURCE = auto()  # it is or was the source, and the others were compared with it
+    UPGRADE = auto()  # it could take over before proofs were recorded, and may until its first comparison
+
+
+class Proof(NamedTuple):
+    """The evidence that a managed server has the source's rows: see `cluster.proofs`."""
+
+    identity: str  # empty until the leader has seen a server of `Basis.UPGRADE`
+    basis: Basis
+    time: int = 0  # of its last whole comparison, in Unix seconds
+    altered: int = 0  # the `AlteredTables.count` that it covers
+
+
 class AlteredTable(NamedTuple):
     """A table that a statement may have filled with values that each server makes up by itself."""
 
@@ -410,6 +429,10 @@ class Metadata(Mapping[str, Json]):
     repeated_gtids: Key[Mapping[str, str]] = Key("repeated_gtids", {})  # the last that left a doubt on each server
     quick_skips: Key[Mapping[str, str]] = Key("quick_skips", {})  # likewise: see `PolledServer.quick_skip`
     open_statements: Key[OpenStatements | None] = Key("open_statements", None)
+    proofs: Key[Mapping[str, Proof] | None] = Key("proofs", None)  # read them with `cluster.proofs`
+    behaviour: Key[Behaviour | None] = Key("behaviour", None)  # of the source, when it last took writes
+    # The settings that a MariaDB source has got from the last one, and would lose in a restart.
+    volatile_settings: Key[Sequence[str]] = Key("volatile_settings", ())
     altered_tables: Key[AlteredTables] = Key("altered_tables", AlteredTables())
     comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica

@@ -17,7 +17,6 @@ from kingbus_node.dbserver.busy_tables import BusyTables
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.managed import applier_blockers
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.managed.worker_deadlocks import ApplierKeeper
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, PARALLEL_APPLY, accounts
@@ -78,7 +77,7 @@ def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idl
     for sees_locks in (False, True) if replica.public_key else (False,):
         if replica.public_key:
             grant = "GRANT {} TO {}" if sees_locks else "REVOKE {} FROM {}"
-            replica.sql("SET sql_log_bin = 0", grant.format(OPTIONAL_GRANT, ADMIN_USER))
+            replica.sql("SET sql_log_bin = 0", grant.format("SELECT ON *.*", ADMIN_USER))
         with connect_as_node(replica, tmp_path) as admin, replica.connect() as holder, replica.connect() as idle:
             for statement in lock:
                 holder.query(statement)

@@ -11,7 +11,7 @@ from kingbus_node.ingest import switch
 from kingbus_node.ingest.preflight import Preflight
 from kingbus_node.source.settings import seed
 from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole, Role
-from kingbus_node.store.metadata import LastComparison, Metadata
+from kingbus_node.store.metadata import Basis, Metadata, Proof
 from kingbus_node.util.threads import in_thread
 
 from .checks import Checks
@@ -181,9 +181,10 @@ class Standby(Primary):
     def __init__(self, random, flavor, config):
         super().__init__(random, flavor, config)
         self.source, self.route = self.external, None
-        compared = {str(server.address): LastComparison(server.identity.key, 1) for server in self.servers}
+        now = int(self.scheduler.unix_time)
+        proofs = {str(server.address): Proof(server.identity.key, Basis.COMPARISON, now) for server in self.servers}
         state = self.raft.state
-        state.metadata |= Metadata.settings.to(seed(self.config)) | Metadata.comparisons.to(compared)
+        state.metadata |= Metadata.settings.to(seed(self.config)) | Metadata.proofs.to(proofs)
         state.metadata |= stored_source(self.external, state)
 
     def is_ready(self):

@@ -204,6 +204,9 @@ class _Modelled:
     def upstream(self):
         return self.queries.ask(partial(_upstream, self.queries.server))
 
+    def behaviour(self):
+        return self.queries.ask(self.queries.server.behaviour, needs_accounts=True)
+
     def binlog_filters(self):
         return ()
 

@@ -7,9 +7,12 @@ from kingbus_node.api.failover import RejoinState
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.rpc import RpcError
 from kingbus_node.config.live import LiveConfig
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE
 from kingbus_node.failover.rejoin_decisions import RejoinDecision
+from kingbus_node.healing.comparer import ComparisonProcess
+from kingbus_node.healing.comparison_calls import Compared, NotCompared
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import RewindProcess
 from kingbus_node.ingest.switch import SourceSwitcher
@@ -32,7 +35,7 @@ class Node:
         self._reader = Reader(self)
         switcher = SourceSwitcher(self.live, self, self, self._reader, list)
         self.controller = FailoverController(self.live, self, self, self._reader, switcher, list, dict, self)
-        self._threads = self.controller.thread, Healer(self.controller.topology, self).thread
+        self._threads = self.controller.thread, Healer(self.controller.topology, self.controller.doubts, self).thread
         for thread in self._threads:
             world.scheduler.spawn(thread.start, self.process)
         world.scheduler.spawn(self.controller.source_watch.start, self.process)
@@ -126,6 +129,22 @@ def rewind(world, connection, confirm):
     world.scheduler.sleep(0.3)
     confirm()
     session.ask(remove_errant)
+
+
+class Comparison(ComparisonProcess):
+    """The leader's side is the product's. Only the child process is a model."""
+
+    def _run_process(self, _name, _module, task):
+        try:
+            with self._topology.connect(task.server) as connection:
+                session = connection.queries
+                source = session.network.servers[task.source]
+                session.network.scheduler.sleep(0.1)
+                is_equal = session.ask(lambda: {*session.server.skipped} == {*source.skipped})
+        except ServerError as error:
+            self.finish(NotCompared(str(error)))
+        else:
+            self.finish(Compared("" if is_equal else "shop.orders", is_whole=not task.tables))
 
 
 class Rewind(RewindProcess):

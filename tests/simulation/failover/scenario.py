@@ -9,12 +9,13 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
+from kingbus_node.dbserver import external_source
 from kingbus_node.failover import rejoin
-from kingbus_node.healing import healer
+from kingbus_node.healing import comparer, healer
 
 from . import dba, faults
 from .checks import NOTICED_WITHIN, ViolationError
-from .node import Rewind
+from .node import Comparison, Rewind
 from .world import World
 
 _ADVICE_ROUNDS = 12
@@ -45,6 +46,8 @@ def run_world(world, script=None, *, must_recover=True):
     with (
         _noting_logs(world),
         patch.object(healer, "RewindProcess", Rewind),
+        patch.object(comparer, "ComparisonProcess", Comparison),
+        patch.object(external_source, "read_behaviour", lambda session: session.ask(session.server.behaviour)),
         patch.object(rejoin, "plaintext_password", lambda *_: "secret"),
     ):
         try:

@@ -9,6 +9,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util.addresses import Address
 
 from .scheduler import Condition
@@ -78,6 +79,7 @@ class Server:
         self.on_statement = lambda _statement: None  # for scripted cases. It runs first, and may raise QueryError
         self.polled = {}  # for scripted cases: the fields of `PolledServer` that the model lacks
         self.variables = {}  # for scripted cases: the global variables that the model lacks
+        self.options = {"sql_mode": ""}  # the `settings` that it starts with, which decide how it behaves
         self.open_writes = 0  # for scripted cases: the sessions that have changed rows and not committed yet
         self.replace_disk()
         self.has_lost_disk = False
@@ -100,6 +102,7 @@ class Server:
         self.mode_changed = self.is_drained = self.has_semi_sync = False
         self.has_lossy_flush = False  # innodb_flush_log_at_trx_commit is 0
         self.unacknowledged, self._killed = 0, set()
+        self.settings, self.volatile = dict(self.options), set()
         if self.channel is not None:
             self.channel = Channel(self.channel.node)
 
@@ -124,6 +127,9 @@ class Server:
     def blocks_logins(self):
         """An account statement keeps the lock on the accounts while it waits for its acknowledgement."""
         return any(one.changes_account for one in self.waiting)
+
+    def behaviour(self):
+        return Behaviour(self.dialect.version_text, dict(self.settings), {}, ())
 
     def gtids(self):
         logged = gtids_of(self.dialect, self.binlog)

@@ -154,6 +154,11 @@ def _open_writes(server):
     return [(str(server.open_writes),)]
 
 
+@_handles(r"SELECT LOWER\(VARIABLE_NAME\) FROM information_schema.SYSTEM_VARIABLES")
+def _volatile_variables(server):
+    return [(name,) for name in server.volatile]
+
+
 @_handles(r"(?i).*(?:information|performance)_schema\.|XA RECOVER")
 def _nothing(_server):
     """The model has no scheduled events, locks on tables, or long statements."""
@@ -198,6 +203,14 @@ def _sync_binlog(server):
 @_handles(r"SET GLOBAL (slave_parallel_\w+) = (.*)")
 def _set_variable(server, name, value):
     server.variables[name] = value
+
+
+@_handles(r"SET (GLOBAL|PERSIST) (sql_mode) = '(.*)'")
+def _set_setting(server, scope, name, value):
+    server.settings[name] = value
+    server.volatile.add(name)
+    if scope == "PERSIST":
+        server.options[name] = value
 
 
 @_handles(r"SET GLOBAL tx_read_only = ")

@@ -9,7 +9,7 @@ import pytest
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
-from kingbus_node.failover import decisions, observation, protection, read_decisions
+from kingbus_node.failover import decisions, protection, read_decisions
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import PromotionRunner
@@ -150,7 +150,7 @@ def replica_falls_behind(world):
     world.sleep(NOTICED_WITHIN + 1)
 
 
-@violates("lacks", (observation, "find_doubt", nothing))
+@violates("lacks", (Observation, "_why_rows_unproved", nothing))
 def candidate_has_had_a_filter(world):
     world.db2.channel.has_filter = True
     world.commit()

@@ -15,11 +15,13 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
+from kingbus_node.failover.behaviour_watch import BehaviourPoll
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
 from kingbus_node.source.status import SourceState, SourceStatus
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.behaviour import Behaviour
+from kingbus_node.store.metadata import Basis, Metadata, Proof
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -31,6 +33,11 @@ RECONNECTING = SourceStatus(SourceState.CONNECTING, DB1, error="lost")
 GONE = Outage(DB1, 100, Found.NO_SERVER, is_confirmed=True, candidate_reaches=False)
 NODES = {Address("n3", 3306): True, Address("n1", 3306): True, Address("n2", 3306): False}
 PROTECTED = Metadata.protected.to([str(DB1)])
+BEHAVIOUR = Behaviour("8.4.3", {"sql_mode": "STRICT_TRANS_TABLES"}, {}, ())
+PROVED = Metadata.behaviour.to(BEHAVIOUR) | Metadata.proofs.to(
+    {f"db{number}:3306": Proof("", Basis.COMPARISON, 1000) for number in range(1, 10)}
+)
+"""The evidence that whatever servers are polled are faithful copies."""
 FENCED, READ_ONLY, WRITABLE = Access(True, True), Access(False, True), Access(False, False)
 ENFORCED = SemiSync(
     is_installed=True,
@@ -94,15 +101,23 @@ def replica_status(count=10, **changes):
     return replace(MYSQL, **{"gtids": ServerGtids(gtids(count)), "upstream": UPSTREAM, **changes})
 
 
+def polled(status, **changes):
+    """Return a poll of a server that behaves as the source does."""
+    return LastPoll(status, behaviour=BehaviourPoll(BEHAVIOUR, status.boot), **changes)
+
+
 def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mode="manual", **changes):
     """Return an observation whose source is DB1. A value of `polls` may be a bare status. `log`: the log's GTIDs."""
     failover = {"mode": mode, "after": "100s", "stalled_after": "300s", "candidates": [str(DB2)]}
     config = Config.model_validate({"source": {"endpoints": [str(DB1)], "user": "kingbus", "failover": failover}})
     if log is None:
         log = gtids(10) if flavor is Flavor.MYSQL else ""
-    stored = Metadata({"cluster_uuid": "ours", **(metadata or {})})
+    stored = Metadata({"cluster_uuid": "ours", **PROVED, **(metadata or {})})
     state = LogState(flavor=flavor, executed=executed_from_json(flavor, str(log)), metadata=stored)
     polls = {at: poll if isinstance(poll, LastPoll) else LastPoll(poll) for at, poll in (polls or {}).items()}
+    polls = {
+        at: replace(poll, behaviour=poll.behaviour or BehaviourPoll(BEHAVIOUR, 1000)) for at, poll in polls.items()
+    }
     return replace(Observation(config, polls, state, DB1, READING, NODES, True, frozenset({"orders"}), {}), **changes)
 
 

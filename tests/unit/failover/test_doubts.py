@@ -23,6 +23,7 @@ from unit.failover.observations import (
     UUID3,
     gtids,
     observation,
+    polled,
     replica_status,
     source_status,
 )
@@ -76,7 +77,7 @@ def after_polls(*statuses, metadata=KNOWN, source=None, next_event=None, **setti
     leader.ingest.ask_source = lambda *_: leader.record(leader.term, Metadata.unlogged.to(str(IMPORTED)))
     recorder = DoubtRecorder(leader, leader.ingest)
     for status in statuses:
-        leader._monitor.polls[DB2] = LastPoll(status, at=time.monotonic())
+        leader._monitor.polls[DB2] = polled(status, at=time.monotonic())
         recorder.record_signs(leader.term)
     return leader, recorder
 
@@ -338,7 +339,7 @@ def test_only_accept_loss_promotes_a_doubted_candidate_and_only_as_a_last_resort
         with pytest.raises(CommandRejected, match="--accept-loss"):
             choose(seen)
     assert requested_target(seen, None, accept_loss=True) == DB2
-    clean = LastPoll(replica_status(identity=ServerIdentity(3, UUID3)))
+    clean = polled(replica_status(identity=ServerIdentity(3, UUID3)))
     assert requested_target(seen.with_poll(DB3, clean), None, accept_loss=True) == DB3
     with pytest.raises(CommandRejected, match="errant"):
         requested_target(seen.with_poll(DB2, LastPoll(replica_status(11))), DB2, accept_loss=True)

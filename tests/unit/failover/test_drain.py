@@ -14,6 +14,7 @@ from unit.failover.observations import (
     UUID3,
     gtids,
     observation,
+    polled,
     replica_status,
     source_status,
 )
@@ -112,7 +113,7 @@ def test_candidate_that_becomes_ready_replaces_a_fenced_source(monkeypatch):
     drainer.reconcile(leader.term)
     assert leader.server.changes == ["fence"]
     now = time.monotonic()
-    leader._monitor.polls = {DB1: LastPoll(replace(DRAINED, access=FENCED), at=now), DB2: LastPoll(READY, at=now)}
+    leader._monitor.polls = {DB1: LastPoll(replace(DRAINED, access=FENCED), at=now), DB2: polled(READY, at=now)}
     drainer.reconcile(leader.term)
     assert requested == [str(DB2)]
 

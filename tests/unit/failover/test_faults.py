@@ -14,6 +14,7 @@ from unit.failover.observations import (
     RECONNECTING,
     UPSTREAM,
     observation,
+    polled,
     replica_status,
     source_status,
     with_failover,
@@ -198,7 +199,7 @@ def test_source_that_dies_right_after_a_poll_that_showed_a_risk_is_unprotected(o
 
 
 def test_change_of_a_ready_candidate_does_not_interrupt_the_reported_protection():
-    seen = watched().with_poll(DB2, LastPoll(replica_status(), outdated=True))
+    seen = watched().with_poll(DB2, polled(replica_status(), outdated=True))
     assert (protection(seen.for_status(), []).state, seen.promotable()) == ("protected", [])
 
 

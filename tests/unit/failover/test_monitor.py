@@ -54,7 +54,8 @@ class CountingServer(ScriptedServer):
 def start_polling(monkeypatch, server, state, is_comparable=lambda *_: True, **log_methods):
     connections = SimpleNamespace(as_admin=lambda *_: server)
     monkeypatch.setattr(monitor, "_INTERVAL", 0.001)
-    settings, log = SimpleNamespace(servers=[DB2]), SimpleNamespace(state=state, **log_methods)
+    settings = SimpleNamespace(servers=[DB2], failover=SimpleNamespace(mode="off"))
+    log = SimpleNamespace(state=state, **log_methods)
     return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable, connections, {}))
 
 

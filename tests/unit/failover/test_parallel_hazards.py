@@ -14,6 +14,7 @@ from unit.failover.observations import (
     PROTECTED,
     UPSTREAM,
     observation,
+    polled,
     replica_status,
     source_status,
     with_failover,
@@ -71,7 +72,7 @@ def mariadb(binlog_format="ROW", *, threads=True, own=True, domain="0", metadata
         metadata=PROTECTED | metadata,
     )
     replica = replace(replica, upstream=replace(UPSTREAM, uuid="", server_id=seen.config.serve.server_id))
-    return replace(seen, polls={DB1: LastPoll(source), DB2: LastPoll(replica)})
+    return replace(seen, polls={DB1: polled(source), DB2: polled(replica)})
 
 
 def mysql(version, binlog_format, tracking, *, own=True, replica_tracking=None):

@@ -216,7 +216,7 @@ def test_candidate_that_a_failover_waits_for_can_be_chosen_in_the_round_that_rep
     leader.server.status = replica("n1")
 
     def poll_meanwhile(_seconds):
-        leader._monitor.polls[DB2] = LastPoll(replica_status(), at=runtime.monotonic())
+        leader._monitor.polls[DB2] = replace(observation({DB2: replica_status()}).poll(DB2), at=runtime.monotonic())
 
     monkeypatch.setattr("kingbus_node.failover.repoint.repoint", lambda *_, **__: None)
     monkeypatch.setattr(runtime, "sleep", poll_meanwhile)

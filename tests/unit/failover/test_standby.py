@@ -201,9 +201,12 @@ def test_external_source_is_overdue_when_its_binlog_does_not_arrive(reader, is_o
     assert replace(ready(), reader=reader).is_source_overdue is is_overdue
 
 
-@pytest.mark.parametrize(("status", "is_due"), [({}, True), ({"upstream": None}, False), ({"unfinished": True}, False)])
-def test_server_is_told_to_compare_only_once_it_is_filled(status, is_due):
-    assert bool(standby().why_doubted(DB1, replica_status(**status))) is is_due
+@pytest.mark.parametrize(
+    ("comparisons", "is_in_doubt"), [({}, True), ({str(DB1): LastComparison(replica_status().identity.key, 1)}, False)]
+)
+def test_upgraded_standby_keeps_only_the_proofs_of_compared_servers(comparisons, is_in_doubt):
+    seen = standby(metadata=Metadata.proofs.to(None) | Metadata.comparisons.to(comparisons))
+    assert seen.with_poll(DB1, LastPoll(replica_status())).is_in_doubt(DB1) is is_in_doubt
 
 
 def test_suggested_commands_name_a_server_that_has_the_tables():

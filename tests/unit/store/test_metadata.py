@@ -67,6 +67,19 @@ STORED: list[tuple[str, str, Json]] = [
     ("altered_tables", "altered_tables", {"count": 2, "tables": [[1, "", ""], [2, "d", "t"]], "gtids": ["0-1-6"]}),
     ("rows_only", "rows_only", ["0-1-6", False, 2]),
     ("open_statements", "open_statements", [2, [B]]),
+    (
+        "proofs",
+        "proofs",
+        {A: ["uuid:a", "source", 9, 2], B: ["b", "comparison", 9, 1], "c": ["", "upgrade", 0, 0]},
+    ),
+    (
+        "behaviour",
+        "behaviour",
+        {"version": "8.4.2", "settings": {"time_zone": "UTC"}, "objects": {}, "unread": []}
+        | {"logins": {}, "named_hosts": "", "offsets": {"time_zone": "+00:00"}},
+    ),
+    ("volatile_settings", "volatile_settings", ["time_zone"]),
+    ("altered_tables", "altered_tables", {"count": 2, "tables": [[1, "", ""], [2, "shop", "orders"]]}),
     ("comparisons", "comparisons", {"db2:3306": ["server_id:2", 1000]}),
     ("last_account", "upstream", ["n1", 3306, "repl", True]),
     ("known_sources", "server_ids", {"1": ["uuid:a", A]}),

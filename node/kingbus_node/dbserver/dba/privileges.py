@@ -73,6 +73,13 @@ def missing_privileges(grants: Grants, dialect: Dialect, job: Job) -> list[str]:
     return list(dict.fromkeys(need.privilege for need in _required(dialect, job) if not need.is_met(grants)))
 
 
+def comparison_privileges(dialect: Dialect) -> list[str]:
+    """Return the global privileges that the nodes' admin account needs to compare servers, beside
+    `Dialect.admin_privileges`.
+    """
+    return [name for name in ("SELECT", *_TO_SEE_DEFINITIONS, "LOCK TABLES") if name not in dialect.admin_privileges]
+
+
 def rewind_privileges(dialect: Dialect) -> list[str]:
     """Return the global privileges that the nodes' admin account needs for an automatic rewind and its comparison,
     beside `Dialect.admin_privileges`.

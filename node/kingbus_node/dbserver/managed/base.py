@@ -8,6 +8,7 @@ from typing import ClassVar, Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.behaviour.read import read_behaviour
 from kingbus_node.dbserver.cascades import LOAD_CASCADES, CascadeReader
 from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
 from kingbus_node.dbserver.dialect import old_variable
@@ -43,6 +44,7 @@ from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.managed.variable_origins import OriginReader
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -169,6 +171,18 @@ class ManagedServer(ABC):
     def queries(self) -> Queries:
         """The connection, for the readers of facts."""
         return self._server
+
+    def behaviour(self) -> Behaviour:
+        return read_behaviour(self._server)
+
+    def volatile_variables(self) -> frozenset[str]:
+        """Return the variables that a restart would reset, on a server that can persist none."""
+        if self.dialect.has_set_persist:
+            return frozenset()
+        rows = self._server.query(
+            "SELECT LOWER(VARIABLE_NAME) FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN = 'SQL'"
+        )
+        return frozenset(str(name) for (name,) in rows)
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""

@@ -12,16 +12,13 @@ from kingbus_node.dbserver.facts.group import Group, GroupKind
 from kingbus_node.dbserver.facts.management import Management
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.facts.variables import Variables
-from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.problems import Text
 
 MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
 """Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
 FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
 LOSSY_FLUSH: Final = ("0", "2")
 """With these values a crash loses transactions that the binlog keeps, which hides the loss."""
-OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
-"""Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
 _SAFE_APPLIER_SETTINGS: Final = {
     "replica_skip_errors": ("OFF", ""),
     "replica_exec_mode": ("STRICT",),
@@ -33,7 +30,7 @@ _SAFE_APPLIER_SETTINGS: Final = {
 """The values with which a replica applies each change as it is, or else stops. The first one is the default."""
 JUDGED_VARIABLES: Final = (*_SAFE_APPLIER_SETTINGS, FLUSH_AT_COMMIT, "sync_binlog")
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
-_INSTALL_SEMI_SYNC: Final = Message(suggest("source install-plugin", "HOST:PORT", "semi-sync"), " with its address")
+NO_SEMI_SYNC_PLUGIN: Final = "has no semi-sync plugin"
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 _RESTORED: Final = "Kingbus corrects this setting once it is connected"
 
@@ -64,7 +61,7 @@ def refuse_service(admin: Management) -> None:
 def semi_sync_risks(semi_sync: SemiSync) -> Iterator[Text]:
     """Yield the reasons why clients of a source may see commits that the cluster lacks."""
     if not semi_sync.is_installed:
-        yield Message("has no semi-sync plugin: run ", _INSTALL_SEMI_SYNC)
+        yield NO_SEMI_SYNC_PLUGIN
         return
     if not semi_sync.is_enabled:
         yield f"has semi-sync off. {_RESTORED}"
@@ -96,7 +93,7 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
         oldest = ".".join(map(str, dialect.oldest_managed))
         yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"
     elif not semi_sync.is_installed:
-        yield Message("lacks semi-sync: run ", _INSTALL_SEMI_SYNC)
+        yield NO_SEMI_SYNC_PLUGIN
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"

@@ -7,9 +7,9 @@ from pathlib import Path
 from kingbus_node.api.failover import Protection, RejoinState
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
-from kingbus_node.dbserver.dba.privileges import rewind_privileges
+from kingbus_node.dbserver.dba.privileges import comparison_privileges, rewind_privileges
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, OPTIONAL_GRANT
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.dbserver.managed.status import MARIADB_START_FENCED
 from kingbus_node.dbserver.parallel_apply import (
     MARIADB_QUEUE,
@@ -58,11 +58,11 @@ def accounts(binaries: ServerBinaries, *, rewinds: bool = False) -> list[str]:
     """
     flavor = binaries.flavor
     dialect = Dialect(flavor, binaries.version)
-    privileges = ", ".join([*dialect.admin_privileges, *(rewind_privileges(dialect) if rewinds else ())])
+    further = rewind_privileges(dialect) if rewinds else comparison_privileges(dialect)
+    privileges = ", ".join([*dialect.admin_privileges, *further])
     return [
         f"CREATE USER {ADMIN_USER}@'%' IDENTIFIED BY '{ADMIN_PASSWORD}'",
         f"GRANT {privileges} ON *.* TO {ADMIN_USER}@'%'",
-        *([f"GRANT {OPTIONAL_GRANT} TO {ADMIN_USER}@'%'"] if flavor is Flavor.MYSQL else []),
         f"GRANT {dialect.fence_privilege} ON *.* TO {REPLICATION_USER}@'%'",
         f"CREATE USER {APPLICATION}@'%' IDENTIFIED BY ''",
         f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP ON *.* TO {APPLICATION}@'%'",

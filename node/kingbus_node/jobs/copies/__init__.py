@@ -18,7 +18,7 @@ Adding a replica:
 In a standby cluster:
 
 `logins`             chooses the login for the external source, which never gets the DBA's
-`standby`            checks that source, and records a proven fill for the takeover
+`standby`            checks that source
 `external_accounts`  puts that source's accounts beside the server's own
 
 Taking a dump, whose SQL `dbserver.dba.sql_dump` writes:
@@ -43,6 +43,7 @@ Filling a server:
 Proving a copy:
 
 `proof`      compares a new copy with its original
+`fill_proof` tells the cluster of that, which spares the leader a comparison
 `marking`    sets and removes the marks of `dbserver.markers`
 `verify`     compares two running servers
 `history`    proves that a server belongs to this cluster, where its GTIDs cannot tell

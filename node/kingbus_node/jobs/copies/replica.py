@@ -10,6 +10,7 @@ A rebuild uses the same steps to fill its server. Each kind of plan in `replica_
 """
 
 import contextlib
+import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
@@ -18,6 +19,7 @@ from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.cluster.filtered_replicas import replica_id
+from kingbus_node.cluster.proofs import has_proof
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, remove_channels
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -55,6 +57,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.fill_proof import record_fill
 from kingbus_node.jobs.copies.inventory import record_databases
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
@@ -83,7 +86,7 @@ from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.jobs.copies.sql_dump import PendingGtids
-from kingbus_node.jobs.copies.standby import accept_same_functions, record_fill, warn_about_plugin
+from kingbus_node.jobs.copies.standby import accept_same_functions, warn_about_plugin
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Message
@@ -108,6 +111,7 @@ class NewReplica:
         self._observer = session.observer
         self._logins = ServerLogins(context, cluster, session.login, options)
         self._source_variables = stored_variables(cluster.state.metadata)
+        self._copied_at: float | None = None  # see `record_fill`
         self.lag = 0.0
 
     def check(self, account: ReplicationAccount) -> None:
@@ -173,9 +177,8 @@ class NewReplica:
         )
 
     def record(self, report: FillReport) -> None:
-        """Tell a standby cluster the result of the fill. Call this before the journal is deleted."""
-        if self._cluster.is_standby:
-            self._session.after_changes(lambda: record_fill(self._session, self._cluster, report))
+        """Tell the cluster the result of the fill. Call this before the journal is deleted."""
+        self._session.after_changes(lambda: record_fill(self._session, self._cluster, report, self._copied_at))
 
     def _confirm_existing_replica(self) -> None:
         """Wait for a server that already replicates from the cluster, and report its marks. Refuse a filtered one."""
@@ -193,6 +196,8 @@ class NewReplica:
     def _fill(self, purpose: Purpose, before_changes: Callable[[], None] | None = None) -> FinalPlan:
         """Make a plan, and carry out steps 1 to 4. Return the plan that has given the server its data."""
         session = self._session
+        if journal.unfinished_command(session) is None:
+            self._copied_at = time.monotonic()
         end_earlier_load(session, session.tick)
         with contextlib.ExitStack() as stack:
             plan = plan_replica(self._context, session, self._cluster, self._options, purpose, stack)
@@ -473,15 +478,16 @@ class NewReplica:
         return self._session.after_changes(lambda: self._session, assumed=donor or self._session)
 
     def _forget_filtered(self) -> None:
-        """Tell the cluster if a server that lacked rows has got a full copy. Call it before that replicates again."""
+        """Tell the cluster that a server which it knows has got a full copy. Call it before that replicates again."""
         filtered = self._cluster.find_filtered(self._session)
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(filtered.replica))
-        elif self._cluster.find_doubt(self._session):
-            # The same request also removes the cluster's record that the server's old data may have lacked rows.
+            return
+        replica = replica_id(read_identity(self._session).key)
+        if self._cluster.find_doubt(self._session) or has_proof(self._cluster.state.metadata, replica):
+            # The same request also removes what the cluster has recorded about the server's old data.
             self._observer.step(f"Tell the cluster that {self._session.address} has a new copy of the data")
-            replica = replica_id(read_identity(self._session).key)
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(replica))
 
     def _change_back(self, record: FillJournal) -> None:

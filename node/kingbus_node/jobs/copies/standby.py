@@ -1,27 +1,19 @@
 """The steps that a fill has only in a standby cluster, whose source belongs to someone else."""
 
-import time
 from typing import Final, NamedTuple
 
-from kingbus_node.api.connection import AdminError
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import change, missing_options
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
 from kingbus_node.jobs.copies.plugins import loaded_plugins
-from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-from kingbus_node.util.waiting import polling
 
-_LEADER_WAIT: Final = 60.0  # seconds, in which the leader logs in to a server that has just got its accounts
-_POLL_INTERVAL: Final = 0.3
 _TRUSTS_FUNCTIONS: Final = "log_bin_trust_function_creators"  # usually ON at providers, whose customers lack SUPER
 
 
@@ -114,43 +106,6 @@ def find_own_donors(cluster: ClusterView, server: Address) -> list[Address]:
     return [
         Address.parse(one.server, MYSQL_PORT)
         for one in cluster.client.status().servers
-        if one.server != str(server) and one.compared_at is not None and one.state == "up"
+        if one.server != str(server) and one.proved and one.state == "up"
         if not (one.behind or one.errant_gtids or one.unfinished)
     ]
-
-
-def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport) -> None:
-    """Name the accounts that the filled server lacks. If its copy is proven, record that as its comparison, which a
-    takeover needs. Raises OperationError and ServerError.
-    """
-    accounts = uncopied_accounts(session)
-    if accounts:
-        session.observer.note(f"These accounts of the source differ on {session.address}: {'; '.join(accounts)}.")
-    if not cluster.manages(session.address):
-        return
-    # The copy of a server that was never compared proves nothing about the source.
-    is_donor_proven = report.origin not in cluster.managed or report.origin in cluster.state.metadata.comparisons
-    if report.proof is not Proof.EQUAL or not is_donor_proven:
-        verify = suggest("replicas verify", session.address)
-        session.observer.note(Message(f"Before {session.address} can take over, compare it with ", verify, "."))
-        return
-    session.observer.step(f"Tell the cluster that {session.address} equals the source")
-    identity = read_identity(session).key
-    started = time.monotonic()
-    failure = None
-    for _ in polling(_LEADER_WAIT, _POLL_INTERVAL, session.tick):
-        seconds = time.monotonic() - started
-        try:
-            cluster.client.record_comparison(
-                identity, seconds, equal=True, clear_mark=False, uncopied_accounts=accounts
-            )
-        except AdminError as error:  # the leader has not polled the server yet, or is changing
-            failure = error
-        else:
-            return
-    raise OperationError(
-        f"the cluster has not recorded that {session.address} equals the source",
-        Reason.UNFINISHED,
-        cause=failure or "",
-        advice=Message("See in ", suggest("status"), " whether the nodes can log in there, and run this again"),
-    )

@@ -8,6 +8,7 @@ A standby has no commits, and lists the server first: the leader then records th
 """
 
 import contextlib
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
@@ -532,12 +533,19 @@ class _Addition:
         self._observer.step(f"Wait until {self._server} can be promoted")
         protects = not left and not self._is_standby
         problems: list[Text] = []
-        for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+        give_up_at = _READY_TIMEOUT
+        for waited in polling(math.inf, _POLL_INTERVAL, self._observer.check_interrupt):
             primary = self._await_leader()
             if not (problems := self._problems(primary, expects_protection=protects)):
                 return AddCandidateResult(left, is_ready=True, protected_source=primary.server if protects else None)
-            if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):
-                break  # no wait removes errant transactions
+            own = next((one for one in self._client.status().servers if one.server == str(self._server)), None)
+            if own is not None and own.comparing and not own.comparison_error:  # it takes as long as the data needs
+                give_up_at = waited + _READY_TIMEOUT
+            # No wait removes errant transactions, or a difference that the comparison has found.
+            has_failed = own is not None and (own.errant_gtids or own.differs)
+            if has_failed or waited >= give_up_at:
+                problems = self._problems(self._await_leader(), expects_protection=protects) or problems
+                break
         return AddCandidateResult([*left, *problems])
 
     def _await_reads(self, left: Sequence[Text]) -> AddCandidateResult:

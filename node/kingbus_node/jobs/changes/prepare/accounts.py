@@ -16,13 +16,11 @@ from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.credentials import insists_on_text
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.privileges import privilege_refusal, rewind_privileges
+from kingbus_node.dbserver.dba.privileges import comparison_privileges, privilege_refusal, rewind_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
 from kingbus_node.dbserver.facts.grants import Grants, read_grants
-from kingbus_node.dbserver.managed.lost_accounts import GRANT_TABLES
-from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.standby_accounts import STANDBY_HOST, own_hosts
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
@@ -93,13 +91,6 @@ def plan_accounts(
         if missing := grants.missing(dict.fromkeys(node_privileges(server.dialect, account, failover=failover))):
             statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
             to_grant += missing
-        # On MySQL, only performance_schema shows the nodes who holds a lock, and all settings of a replica.
-        reads_performance_schema = account.manages and server.dialect.relies_on_performance_schema
-        if reads_performance_schema and not grants.has("SELECT", "performance_schema.*"):
-            statements.append(f"GRANT {OPTIONAL_GRANT} TO {name}")
-        # With this, the nodes notice that a dump has replaced their accounts. To rewind, they may read all tables.
-        if account.manages and not account.rewinds and not grants.has("SELECT", GRANT_TABLES):
-            statements.append(f"GRANT SELECT ON {GRANT_TABLES} TO {name}")
         if statements:
             planned[account.user] = statements
     if planned:
@@ -126,6 +117,7 @@ def node_privileges(dialect: Dialect, account: NodeAccount, *, failover: bool) -
             yield dialect.fence_privilege
     if account.manages:
         yield from dialect.admin_privileges
+        yield from comparison_privileges(dialect)
     if account.rewinds:
         yield from rewind_privileges(dialect)  # which include the one to purge
     elif account.purges and dialect.purge_privilege not in dialect.admin_privileges:

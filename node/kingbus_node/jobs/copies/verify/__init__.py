@@ -8,6 +8,7 @@ a candidate's result, and does not promote one that differs.
 
 `replica`      what ``replicas verify`` does before and after the comparison
 `candidates`   runs that for each failover candidate
+`automatic`    the comparison that the leader runs by itself
 `compare`      the order of the steps
 `servers`      the sessions, and snapshots on both servers at a position of the source
 `survey`       reads everything once, without a lock, and collects the suspects

@@ -111,7 +111,8 @@ class _ReplicaCheck:
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
             if cluster is not None and self._speaks_for_source(cluster, verdict.outcome):
-                self._tell_cluster(cluster, verdict.outcome, scope, started)
+                accepted = self._client.status(local=True).accepted_differences
+                self._tell_cluster(cluster, verdict.without(accepted).outcome, scope, started)
             verdict.notes[:0] = self._notes
             return VerifyReplicaResult(request.against or source, verdict)
 

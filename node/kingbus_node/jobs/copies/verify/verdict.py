@@ -1,6 +1,7 @@
 """The result of comparing two running servers."""
 
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 
 from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
@@ -45,3 +46,11 @@ class Verdict:
         if self.differences:
             return Outcome.DIFFERENT
         return Outcome.INCOMPLETE if self.uncompared else Outcome.EQUAL
+
+    def without(self, accepted: Collection[str]) -> Verdict:
+        """Return the verdict on all but the objects that ``source.failover.accept_differences`` names."""
+        return replace(
+            self,
+            differences=[one for one in self.differences if str(one.name) not in accepted],
+            uncompared=[one for one in self.uncompared if str(one.name) not in accepted],
+        )

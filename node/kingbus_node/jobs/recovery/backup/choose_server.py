@@ -1,13 +1,10 @@
 """Chooses the server to back up, if the user names none."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection
 from contextlib import closing
-from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.connection import AdminError
-from kingbus_node.api.replicas import Replica
-from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -21,16 +18,14 @@ from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.journal import unfinished_command
-from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
-from kingbus_node.util.suggestions import shell_words
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
 
 def choose_server(context: JobContext, check: Callable[[Address, Login], object], job: Job) -> tuple[Address, Login]:
-    """Return a replica that has caught up and passes `check`, or else the source, with the login for it, and say which.
+    """Return a proved replica that has caught up and passes `check`, or else the source, with its login, and say which.
     `check` raises OperationError or ServerError. Raises OperationError.
     """
     note = context.observer.note
@@ -47,22 +42,17 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         return cluster.source, context.login
     # A replica with `tables` gets the binlogs through a table filter, so it lacks rows.
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
-    # A former source keeps that role after it has rejoined, and is a candidate like the others.
-    candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role != "source"]
     server_ids = {replica.server_id for replica in replicas}
-    for address in [*_other_replicas(replicas, candidates), *candidates]:
-        # Any user of the cluster can pose as a replica, so a reported address must prove itself to get the password.
-        login = context.login if address in candidates else replace(context.login, trusts_server=False)
+    login = context.login
+    # Only managed servers are compared and watched. A read replica goes first, because no failover waits for it.
+    for server in sorted((one for one in status.servers if one.role != "source"), key=lambda one: not one.reads_only):
+        address = Address.parse(server.server, MYSQL_PORT)
         try:
             with closing(DbaSession(login, address, context.observer, job=job)) as session:
                 _check_replica(session, cluster, server_ids)
+            if not server.proved:
+                raise OperationError("it is not known to have the source's rows", Reason.NOT_COMPARED)
             check(address, login)
-        except UnverifiedServerError:
-            # Its authentication plugin wants the password itself, and nothing identifies the server.
-            note(
-                f"Skipping {address}: it asks for your password, but has not proved its identity. "
-                f"To back it up, add --from {shell_words(address)}."
-            )
         except (OperationError, ServerError) as error:
             context.observer.check_interrupt()
             note(Message(f"Skipping {address}: ", as_clause(error), "."))
@@ -70,7 +60,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
             note(f"Backing up the replica {address}.")
             return address, login
     _refuse_external_source(cluster)
-    note(f"Backing up the source {cluster.source}, because no replica fits.")
+    note(f"Backing up the source {cluster.source}, because no proved replica fits.")
     return cluster.source, context.login
 
 
@@ -81,17 +71,6 @@ def _refuse_external_source(cluster: ClusterView) -> None:
             Reason.BUSY,
             advice="Try again when a server has been filled and has caught up",
         )
-
-
-def _other_replicas(replicas: Iterable[Replica], candidates: Sequence[Address]) -> list[Address]:
-    """Return the addresses of the replicas that report a port and are not among the failover `candidates`.
-
-    A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
-    """
-    reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
-    known = {found for candidate in candidates for found in resolve(candidate)}
-    others = [address for address in reported if address not in candidates and known.isdisjoint(resolve(address))]
-    return sorted(others, key=str)
 
 
 def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:

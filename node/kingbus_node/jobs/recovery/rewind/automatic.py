@@ -6,10 +6,7 @@ when the core process exits, hangs or stops leading. That is as safe as killing 
 
 import contextlib
 import logging
-import select
 import tempfile
-import threading
-import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -38,15 +35,15 @@ from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.store.state import LogState
-from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
-from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
+from kingbus_node.util.children import run_child
+from kingbus_node.util.control import CallError, ControlSocket
+from kingbus_node.util.job_process import CONFIRM_TIMEOUT, JobChild
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.rewind.automatic")
 
-_CONFIRM_TIMEOUT: Final = 5.0  # after that, another node may lead, and needs the server's lock
-_CALL_TIMEOUT: Final = 3600.0  # an upload may be slow, and `_CONFIRM_TIMEOUT` notices a core process that hangs
+_CALL_TIMEOUT: Final = 3600.0  # an upload may be slow, and `CONFIRM_TIMEOUT` notices a core process that hangs
 _PASSING_ERRORS: Final = (ER.SERVER_SHUTDOWN, ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK, ER.QUERY_INTERRUPTED)
 
 
@@ -91,51 +88,22 @@ class _LogObserver(Observer):
         logger.info("rewind of %s: %s", self._server, str(text).strip())
 
 
-class RewindChild:
-    """The child process that rewinds one server. It answers the core process, while a thread does the work."""
+class _Rewind:
+    """The work of the process that rewinds one server."""
 
     def __init__(self, task: RewindTask, core: ControlSocket) -> None:
         self._task = task
         self._core = core
         self._leader = _CoreClient(core)
-        core.serve({Child: self})
 
-    def run(self) -> int:
+    def run(self) -> None:
+        """Try the rewind once, and report the result to the core process."""
         tempfile.tempdir = str(self._task.directory)  # a pod has little room elsewhere
-        threading.Thread(target=self._work, name="rewind", daemon=True).start()
-        threading.Thread(target=self._watch_core, name="watch-core", daemon=True).start()
-        poll = select.poll()
-        poll.register(self._core, select.POLLIN)
-        # The socket closes when the core process exits, or when another thread calls `stop`.
-        with contextlib.suppress(ControlClosedError):
-            while poll.poll():
-                self._core.receive()
-        return 0
-
-    def stop(self) -> None:
-        self._core.shutdown()
-
-    def _watch_core(self) -> None:
-        """End the process unless the core process still wants the rewind. The calls are also the heartbeats."""
-        # The call fails if the core process refuses it, does not answer in time, or has gone.
-        with contextlib.suppress(CallError):
-            while True:
-                time.sleep(HEARTBEAT_SECONDS / 2)
-                self._core.call(_CONFIRM_TIMEOUT, RewindRequests.confirm)
-        self.stop()
-
-    def _work(self) -> None:
-        """Try the rewind once, report the result to the core process, and end this process."""
         try:
-            try:
-                failure = self._attempt()
-            except (ServerError, OperationError, CallError, OSError) as error:
-                failure = after_failure(self._task.server, error)
-            self._core.call(_CONFIRM_TIMEOUT, RewindRequests.finish, failure)
-        except Exception:
-            logger.exception("unexpected error while rewinding %s", self._task.server)
-        finally:
-            self.stop()
+            failure = self._attempt()
+        except (ServerError, OperationError, CallError, OSError) as error:
+            failure = after_failure(self._task.server, error)
+        self._core.call(CONFIRM_TIMEOUT, RewindRequests.finish, failure)
 
     def _attempt(self) -> RejoinDecision | None:
         """Rewind the server. Return None if it has rejoined, or else the decision that the cluster is to record.
@@ -164,7 +132,7 @@ class RewindChild:
                 session.value("SELECT 1")
                 if isinstance(error, UnprovableError) and server.cluster.is_standby:
                     return _needs_login(server, error)
-                if is_passing(error):  # `_work` then handles it as a failure of this attempt
+                if is_passing(error):  # `run` then handles it as a failure of this attempt
                     raise
                 return _refused(server, error)
             # The server has rejoined, but has the mark that it is not compared. In a standby, only a user can do that.
@@ -240,4 +208,4 @@ def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
 
 
 if __name__ == "__main__":
-    run_child(RewindChild)
+    run_child(lambda task, core: JobChild("rewind", core, _Rewind(task, core).run))

@@ -1,0 +1,71 @@
+"""The steps with which a promotion makes sure that the next source behaves as the last one did.
+
+The routine polls are some seconds old. So a source that still answers is asked again, before any write is stopped.
+Functions raise ServerError and CommandRejected.
+"""
+
+from contextlib import suppress
+from dataclasses import replace
+
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.behaviour.carry import outlasts_restart
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.failover.behaviour_watch import carry, carry_and_poll, poll_behaviour, settable_differences
+from kingbus_node.failover.topology import Topology
+from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.problems import Message, Text
+
+
+def record_source_behaviour(topology: Topology, leader_term: LeaderTerm, source: ManagedServer) -> None:
+    """Record how the source behaves now. One that is closed may have restarted, and lost a setting by that."""
+    seen = topology.observe()
+    status = seen.status(seen.source)
+    if status is not None and status.access.mode is AccessMode.READ_WRITE and seen.is_acknowledging(seen.source):
+        with suppress(QueryError):  # a lock on a system table must not keep a source from being replaced
+            topology.record(leader_term, Metadata.behaviour.to(source.behaviour()))
+
+
+def check_behaviour(topology: Topology, target: Address, server: ManagedServer, *, dry_run: bool = False) -> None:
+    """Give the candidate `server` the source's settings, and refuse it if it would still behave otherwise."""
+    seen = topology.observe()
+    last = seen.poll(target)
+    if last.status is None:
+        raise CommandRejected(f"{target} has not been polled yet: try again")
+    poll = poll_behaviour(server, last.status.boot)
+    if not dry_run:
+        accepted = seen.config.source.failover.accept_differences
+        poll = carry_and_poll(target, server, poll, seen.metadata.behaviour, accepted)
+    if reasons := seen.with_poll(target, replace(last, behaviour=poll)).verdict(target, last.status).obstacles:
+        raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)))
+
+
+def restore_settings(
+    topology: Topology, source: Address, server: ManagedServer, status: PolledServer
+) -> tuple[Changes, list[Text]]:
+    """Give a source that is about to be opened the settings that the log has for it. Return the change of
+    `Metadata.volatile_settings`, and a warning for each value that it has refused.
+
+    A new source gets all of them. One that has restarted gets only those that it had got in this way, so that
+    its option files decide about the others.
+    """
+    seen = topology.observe()
+    metadata = seen.metadata
+    is_new = str(source) in metadata.next_sources
+    if not (is_new or metadata.volatile_settings):
+        return {}, []
+    poll = seen.poll(source).behaviour
+    if poll is None or poll.boot != status.boot or not is_new:
+        poll = poll_behaviour(server, status.boot)
+    differences = settable_differences(metadata.behaviour, poll, seen.config.source.failover.accept_differences)
+    differences = [one for one in differences if is_new or one.name in metadata.volatile_settings]
+    refusals = carry(source, server, differences, topology.deadline())
+    volatile = {*poll.volatile, *(one.name for one in differences if not outlasts_restart(server.dialect, one.name))}
+    if not is_new:
+        volatile &= {*metadata.volatile_settings}
+    warnings: list[Text] = [f"{source} refuses the last source's {name}: {error}" for name, error in refusals.items()]
+    return Metadata.volatile_settings.to(sorted(volatile)), warnings
