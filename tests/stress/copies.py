@@ -142,11 +142,15 @@ class Copies:
         output = restore.stdout + restore.stderr
         if restore.returncode != 0 and "--accept-differences" not in output:
             raise Failure(f"restore --into failed:\n{output}")
+        if restore.returncode != 0:
+            self._copy.sql("FLUSH LOCAL PRIVILEGES")  # the restore has stopped before that
         if self._copy.binaries.release.name == "mysql-9.7" and self._crosses_releases:
             # The restore asks for a restart with --upgrade=FORCE. This is the part of it that DROP USER needs.
             self._copy.sql("SET sql_log_bin = 0", _UPGRADE_ROUTINE_GRANTS)
         if found := self._copy_differences(expected):
-            raise _differing(f"the copy differs, and restore --into exited with {restore.returncode}", found, schema)
+            raise _differing(
+                f"the copy differs, and restore --into exited with {restore.returncode}:\n{output}", found, schema
+            )
         if restore.returncode != 0 or "all are equal" not in output:
             raise Failure(f"the copy is equal, but restore --into does not say so:\n{output}")
 

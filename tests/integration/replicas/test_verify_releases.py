@@ -24,7 +24,7 @@ APPLICATION = (
         "doc JSON, ok BOOL DEFAULT TRUE, made TIMESTAMP DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP, "
         "token CHAR(36) DEFAULT (CONCAT('x', 'y')), low VARCHAR(50) AS (LOWER(name)), "
         "city VARCHAR(9) AS (JSON_UNQUOTE(JSON_EXTRACT(doc, '$.city'))), CHECK (name <> 'x' AND id2 IN (1, 2)), "
-        "id2 INT, UNIQUE (mail), FULLTEXT (name)) CHARACTER SET utf8mb4"
+        "id2 INT, mask BINARY(2) DEFAULT 0xFF27, UNIQUE (mail), FULLTEXT (name)) CHARACTER SET utf8mb4"
     ),
     (
         "CREATE TABLE orders (id INT, user INT UNSIGNED, day DATE, total DECIMAL(9, 2) CHECK (total >= 0), "

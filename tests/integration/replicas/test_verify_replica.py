@@ -209,6 +209,7 @@ def test_equal_replica_is_never_different_under_writes(shop):
             shop.assert_equal()
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_write_between_the_snapshots_is_no_difference(shop, writes_in_flight):
     writes_in_flight(*WRITES[0], "INSERT INTO shop.keyless VALUES (1)")
     before = counters(shop.source, "Com_lock_tables")
@@ -229,6 +230,7 @@ def test_unlogged_changes_are_found_with_their_keys_under_writes(shop):
         shop.assert_equal("--table", "carts", "--table", "shop.i*")
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_difference_is_found_in_a_table_that_cannot_be_locked(shop, writes_in_flight):
     writes_in_flight(*WRITES[0])
     with (
@@ -238,6 +240,15 @@ def test_difference_is_found_in_a_table_that_cannot_be_locked(shop, writes_in_fl
         run = shop.run("--table", "orders")
     assert run.exit_code == 1
     assert "table shop.orders has 1,001 rows instead of 1,000, at id = 5000\n" in run.stdout
+
+
+@pytest.mark.long(but="mariadb-10.11")
+def test_keyless_table_that_is_always_being_written_is_equal(shop, writes_in_flight):
+    writes_in_flight("INSERT INTO shop.keyless VALUES (RAND() * 1e9)")
+    with shop.transaction("INSERT INTO shop.keyless VALUES (0)"):  # so the table cannot be locked
+        shop.assert_equal()
+        with shop.changed("INSERT INTO shop.keyless VALUES (-1)", "DELETE FROM shop.keyless WHERE n = -1"):
+            assert [one["name"] for one in shop.verify("--timeout=1s")["uncompared"]] == ["shop.keyless"]
 
 
 def test_prepared_xa_transaction_keeps_its_table_from_being_held(shop):
@@ -285,6 +296,7 @@ def test_hold_ends_by_itself(shop, lock, is_stopped, monkeypatch):
         wait_until(write_during_a_hold, 60, "a lock")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_definitions_and_accounts_are_compared(shop):
     with (
         shop.changed("CREATE INDEX by_n ON shop.orders (n)", "DROP INDEX by_n ON shop.orders"),

@@ -20,6 +20,12 @@ def sum_of_rows(columns: Iterable[TableColumn], *, exact_json: bool, are_current
     Without `exact_json`, 1.0 equals 1 in JSON. With `are_current`, a word stands for the end of each row's period,
     because the time that marks a current row depends on the release.
     """
+    checksum = row_checksum(columns, exact_json=exact_json, are_current=are_current)
+    return f"COUNT(*) AS n, SUM({checksum}) AS total"
+
+
+def row_checksum(columns: Iterable[TableColumn], *, exact_json: bool, are_current: bool = False) -> str:
+    """Return the expression for one row's checksum. The arguments are those of `sum_of_rows`."""
     # A virtual column stores nothing, and may depend on the session or the time. Its formula is in the definition.
     # No value's text is empty or has a comma, so NULL, which CONCAT_WS skips, differs from all and keeps its place.
     texts = [
@@ -30,7 +36,7 @@ def sum_of_rows(columns: Iterable[TableColumn], *, exact_json: bool, are_current
     values = ", ',', ".join(texts) or "''"
     # CRC32 is linear, so one sum of them often stays the same when two rows swap values. The second CRC32 reads the
     # first as decimal digits, which is not linear.
-    return f"COUNT(*) AS n, SUM(CRC32(CRC32(CONCAT_WS('', {values})))) AS total"
+    return f"CRC32(CRC32(CONCAT_WS('', {values})))"
 
 
 def _text(column: TableColumn, *, exact_json: bool) -> str:

@@ -7,6 +7,7 @@ Its text cannot be compared as a whole: it has counters and storage options, and
 from collections.abc import Sequence
 from typing import Final
 
+from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.create_table import TEXT_TYPES, ColumnClause, CreateTable
 from kingbus_node.dbserver.fingerprints.model import Part, digests
 from kingbus_node.dbserver.fingerprints.spelling import common_bytes, common_expression
@@ -45,6 +46,10 @@ def table_digests(table: CreateTable, *, is_evened: bool = False) -> dict[Part, 
     return digests(parts)
 
 
+def is_binary(column: TableColumn) -> bool:
+    return column.type in _BINARY_TYPES or column.collation == "binary"
+
+
 def _without_storage(words: Sequence[str]) -> list[str]:
     kept: list[str] = []
     for word in words:
@@ -73,15 +78,15 @@ def _add_column(clause: ColumnClause, parts: dict[Part, list[object]], *, is_eve
         parts[Part.CHECKS if keyword == "check" else Part.EXPRESSIONS].append([name, *spell(expression)])
     if kind in TEXT_TYPES:
         parts[Part.COLLATIONS].append([name, collation])
-    is_binary = kind in _BINARY_TYPES or collation == "binary"
+    has_bytes = is_binary(clause.column)
     if (default := "".join(clause.default)) not in ("", "null"):
-        is_plain = not is_binary and _is_plain(default)
-        if is_binary and is_evened:
+        is_plain = not has_bytes and _is_plain(default)
+        if has_bytes and is_evened:
             default = common_bytes(default)
         parts[Part.DEFAULTS if is_plain else Part.EXPRESSIONS].append([name, default])
     data_type: Sequence[str] = clause.data_type
-    if kind in ("enum", "set") and (is_binary or not all(map(_is_plain, data_type))):
-        members = map(common_bytes, data_type) if is_binary and is_evened else data_type
+    if kind in ("enum", "set") and (has_bytes or not all(map(_is_plain, data_type))):
+        members = map(common_bytes, data_type) if has_bytes and is_evened else data_type
         parts[Part.EXPRESSIONS].append([name, *members])
         data_type = [kind, str(len(data_type))]
     attributes = sorted(clause.attributes)  # versions print INVISIBLE and AUTO_INCREMENT in either order

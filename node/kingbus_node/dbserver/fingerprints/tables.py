@@ -1,10 +1,12 @@
 """Lists a snapshot's tables, and reads their rows in chunks. Functions raise ServerError."""
 
 import contextlib
+import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD
@@ -12,8 +14,8 @@ from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
 from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dialect import Dialect, quote_name
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.fingerprints.checksum import sum_of_rows
-from kingbus_node.dbserver.fingerprints.definition import table_digests
+from kingbus_node.dbserver.fingerprints.checksum import row_checksum, sum_of_rows
+from kingbus_node.dbserver.fingerprints.definition import is_binary, table_digests
 from kingbus_node.dbserver.fingerprints.keys import ChunkKey
 from kingbus_node.dbserver.fingerprints.model import (
     WHOLE_TABLE,
@@ -34,6 +36,8 @@ from kingbus_node.dbserver.sql_words import canonical_word
 CHUNK_ROWS: Final = 50_000
 """The rows in each of a table's first 100 chunks. Each further 100 have that many more, so 10^9 rows make 2,000."""
 
+_BUCKETS: Final = 1024
+_LOSSY: Final = re.compile(r"'.*[?\x80-\U0010ffff]", re.DOTALL)
 _WITH_SNAPSHOTS: Final = frozenset({"innodb", "rocksdb", "tokudb"})
 _INVALID_LITERAL: Final = (1267, 1292, 1300, 1366, 1525)
 """The errors for a bound that a column has stored, but that the server does not take in a statement."""
@@ -70,7 +74,9 @@ class Catalog:
         kind = "SEQUENCE" if self.types[name] == "SEQUENCE" else "TABLE"
         with _naming(name):
             statement = self._snapshot.table(f"SHOW CREATE {kind} {_sql(name)}")[0]["Create Table"]
-        definition = CreateTable(statement or "", self._default_collations)
+            definition = CreateTable(statement or "", self._default_collations)
+            if self._is_evened:
+                definition = self._with_exact_defaults(name, definition)
         return Table(
             self._snapshot,
             name,
@@ -79,6 +85,21 @@ class Catalog:
             exact_json=self._exact_json,
             is_evened=self._is_evened,
         )
+
+    def _with_exact_defaults(self, name: ObjectName, definition: CreateTable) -> CreateTable:
+        """Put in the bytes of each binary default that the server has printed as text, with a loss."""
+
+        def read(column: str, server: Queries) -> str:
+            # As a constant condition, this is evaluated even if the table has no row.
+            server.query(f"SELECT 1 FROM {_sql(name)} WHERE (@kingbus_default := HEX(DEFAULT({column}))) <> '' LIMIT 1")
+            return server.value("SELECT @kingbus_default")
+
+        text = definition.text
+        for clause in reversed(definition.clauses):
+            if is_binary(clause.column) and len(clause.default) == 1 and _LOSSY.match(printed := clause.default[0]):
+                digits = self._snapshot.wait(self._snapshot.start(partial(read, clause.column.quoted_name), _sql(name)))
+                text = f"{text[: printed.start]}x'{digits}'{text[printed.end :]}"
+        return definition if text == definition.text else CreateTable(text, self._default_collations)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +144,8 @@ class Table:
             columns += period
             self._current_sum = sum_of_rows(columns, exact_json=exact_json, are_current=True)
         self._sum = sum_of_rows(columns, exact_json=exact_json)
+        self._row_checksum = row_checksum(columns, exact_json=exact_json)
+        self.has_buckets = self.has_snapshots and not self._current_sum
 
     @property
     def full_name(self) -> str:
@@ -150,6 +173,13 @@ class Table:
         )[0]
         of_all, _, with_their_end, _, as_current = (int(value or 0) for value in checksums)
         return RowSum(int(rows or 0), of_all - with_their_end + as_current)
+
+    def read_buckets(self, server: Queries) -> dict[int, RowSum]:
+        """Like `read_sum`, for all rows in buckets by their checksums. Only for a table that `has_buckets`."""
+        found = server.query(
+            f"SELECT {self._row_checksum} % {_BUCKETS} AS `kingbus bucket`, {self._sum} FROM {self._source} GROUP BY 1"
+        )
+        return {int(bucket or 0): RowSum(int(rows or 0), int(checksum or 0)) for bucket, rows, checksum in found}
 
     def read_highest_id(self) -> int:
         """Return the highest AUTO_INCREMENT value of its rows, or 0. Only InnoDB is sure to have an index for it."""

@@ -3,6 +3,7 @@
 Each round reads some of them in new snapshots, and is done with those that are equal. A round is exact if the source
 could not change the rows until both snapshots had begun, and then the others differ. It normally locks the table for
 that. Where that fails, it cuts the ranges into ever smaller ones without a lock, and locks the few rows that remain.
+A table without a key has no ranges, so its rows are put into buckets by their checksums instead.
 """
 
 import contextlib
@@ -11,7 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent import futures
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -181,6 +182,8 @@ class RowCheck:
             return False
         # An engine such as MyISAM has no snapshots: a read sees the latest rows, and writers wait for it.
         self._has_snapshots = self._original.has_snapshots and self._copy.has_snapshots
+        self._has_buckets = self._original.has_buckets and self._copy.has_buckets
+        self._unequal_buckets: set[int] | None = None  # those that no round has found equal
         is_keyed = self._may_use_key and self._original.key == self._copy.key
         key = self._original.key_digest if is_keyed else ""
         # The key has changed, or can no longer be used, or the survey has not read this table's rows.
@@ -211,10 +214,29 @@ class RowCheck:
                 return True
             # The lock has failed, so this round goes on without one, and later rounds narrow the ranges down.
             self._is_busy = True
-            if not self._key and first.rows > _ROUND_ROWS:  # too long to read on the chance that no write is in flight
-                return False
+            if not (self._key or self._has_buckets) and first.rows > _ROUND_ROWS:
+                return False  # too long to read on the chance that no write is in flight
             self._servers.begin()
+        if not self._key and self._has_buckets and first.tries:
+            return self._read_buckets()
         return self._read_without_lock(pieces, is_lagging=lag > _MOST_LAG)
+
+    def _read_buckets(self) -> bool:
+        """Finish a round of a table without a key. A write in flight makes only its own buckets unequal, so the table
+        is equal once each bucket has been so in some round. Returns as `_run_round`.
+        """
+        table = self._original
+        started = [side.snapshot.start(table.read_buckets, table.full_name) for side in self._servers.sides]
+        expected, actual = table.wait(started[0]), self._copy.wait(started[1])
+        before = self._unequal_buckets
+        suspects = expected.keys() | actual.keys() if before is None else before
+        self._unequal_buckets = {bucket for bucket in suspects if expected.get(bucket) != actual.get(bucket)}
+        if self._unequal_buckets:
+            self._pending = [replace(piece, tries=piece.tries + 1) for piece in self._pending]
+        else:
+            self.rows = sum(bucket.rows for bucket in expected.values())
+            self._pending = []
+        return self._unequal_buckets != before
 
     def _read_without_lock(self, pieces: Sequence[_Piece], *, is_lagging: bool) -> bool:
         """Finish a round without a lock, which can prove a range equal but not different. Returns as `_run_round`."""
