@@ -21,6 +21,7 @@ _LISTS: Final = (
 )
 _NAME: Final = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|[^\s(`"@]+)"""
 _HEAD: Final = re.compile(rf"\ACREATE (?:DEFINER={_NAME}(?:@{_NAME})? )?\w+ {_NAME}(?: \w+ \w+ ON {_NAME})?")
+_DEFINER: Final = re.compile(rf"\ACREATE DEFINER={_NAME}(?:@{_NAME})?")
 _RETURNS: Final = re.compile(r"\) RETURNS [^\n]*")
 _COMMENT: Final = re.compile(r" COMMENT '(?:[^'\\]|''|\\.)*'(?=\n| DO )")
 
@@ -124,7 +125,9 @@ def _in_client_charset(session: DumpSession, program: Program, statement: str, c
     def convert(part: re.Match[str]) -> str:
         return _converted(session, part[0], charset)
 
-    statement = _HEAD.sub(convert, statement)
+    # MariaDB keeps a trigger's names as they were sent too, and those bytes may happen to be valid UTF-8.
+    head = _DEFINER if program.kind == "TRIGGER" and session.dialect.is_mariadb else _HEAD
+    statement = head.sub(convert, statement)
     if program.kind == "FUNCTION":
         statement = _RETURNS.sub(convert, statement, count=1)
     return _COMMENT.sub(convert, statement, count=1) if program.comment else statement
