@@ -27,6 +27,7 @@ from pathlib import Path
 
 _NOT_IMPORTED = ("kingbus_node.demo", "kingbus_node.cli.kubectl", "kingbus_node.cli.__main__")
 _CHILDREN = ("kingbus_node.serve.worker", "kingbus_node.archive.worker")
+_COMPARISON = "kingbus_node.jobs.copies.verify.automatic"  # for the first one, if this node leads
 
 
 def import_kingbus():
@@ -170,14 +171,16 @@ def _await_start(module, channel):
 
 
 def children_of(arguments):
-    """Return the modules that a command starts as child processes. Tests count a node's, so it must use them all."""
+    """Return the modules that a command starts as child processes. Tests count a node's, unless it has failover."""
     if "kingbus_node.util.children" not in sys.modules:  # the first releases start them in another way
         return ()
     if arguments[1:2] == ["restore"] or arguments[1:3] == ["backup", "verify"]:
         return _CHILDREN[:1]
     if arguments[1:3] != ["node", "--config"] or not (config := Path(arguments[-1])).is_file():
         return ()
-    return _CHILDREN if b"\narchive:" in b"\n" + config.read_bytes() else _CHILDREN[:1]
+    text = b"\n" + config.read_bytes()
+    workers = _CHILDREN if b"\narchive:" in text else _CHILDREN[:1]
+    return (*workers, _COMPARISON) if b"admin_user_file:" in text else workers
 
 
 def main():
