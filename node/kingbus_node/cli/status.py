@@ -288,10 +288,12 @@ def _comparison_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:
     """Say when each candidate was last compared with the source, once any managed server has been."""
     times = [
         f"{text(one.server)} {ago(one.compared_at) if one.compared_at else 'never'}"
+        + (" (comparing now)" if one.comparing else "")
         for one in servers
         if one.role != "source"
     ]
-    return {"Last compared": ", ".join(times)} if times and any(one.compared_at for one in servers) else {}
+    has_begun = any(one.compared_at or one.comparing for one in servers)
+    return {"Last compared": ", ".join(times)} if times and has_begun else {}
 
 
 def _promotion_rows(failover: LastFailover | None, promotion: LastPromotion | None) -> dict[str, str]:

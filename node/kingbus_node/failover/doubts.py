@@ -173,7 +173,7 @@ def valid_proofs(seen: Observation, old: Metadata, now: int) -> dict[str, Proof]
     for server, stored in read_proofs(old).items():
         endpoint = Address.parse(server)
         status = seen.poll(endpoint).current
-        proof = stored._replace(identity=status.identity.key) if status and not stored.identity else stored
+        proof = stored._replace(identity=stored.identity or seen.poll(endpoint).identity_key or "")
         is_empty = status is not None and endpoint != seen.source and _is_empty(status, seen)
         if replica_id(proof.identity) not in in_doubt and not is_empty:
             proofs[server] = proof

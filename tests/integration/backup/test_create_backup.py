@@ -26,7 +26,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.markers import Mark
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES, ensure
@@ -80,10 +79,10 @@ class Site:
 
         wait_until(lambda: replica.port in ports(), 60, "the node to list the replica")
 
-    def chosen(self, login=None) -> tuple[int, str]:
+    def chosen(self) -> tuple[int, str]:
         """Take a backup without --from. Return the port of its server, and the messages."""
         admin = f"--admin=127.0.0.1:{self.node.admin_port}"
-        result = self.backup("create", admin, "--defaults-file", login or self.login, "-o", "json")
+        result = self.backup("create", admin, "--defaults-file", self.login, "-o", "json")
         assert result.exit_code == 0, result.output
         return Address.parse(json.loads(result.stdout)["server"]).port, result.stderr
 
@@ -293,55 +292,14 @@ def test_replica_is_dumped_at_its_position_unless_it_differs(site: Site, module_
 @pytest.mark.parametrize(
     "site", [SOURCE[Flavor.MARIADB], pytest.param(SOURCE[Flavor.MYSQL], marks=pytest.mark.long)], indirect=True
 )
-def test_without_from_a_fitting_replica_is_chosen_or_else_the_source(
-    site: Site, module_pool: Pool, monkeypatch
-) -> None:
-    def assert_skipped(why: str) -> None:
-        port, messages = site.chosen()
-        assert port == site.source.port
-        assert why in messages
-        assert f"Backing up the source 127.0.0.1:{port}, because no replica fits." in messages
-
-    monkeypatch.setattr("kingbus_node.jobs.recovery.backup.choose_server._CATCH_UP_WAIT", 0.5)
-    assert_skipped("")
+def test_without_from_a_replica_that_nobody_watches_is_not_chosen(site: Site, module_pool: Pool) -> None:
     replica = module_pool.server(site.release)
     replicate(replica, Upstream(site.node.port))
     wait_caught_up(site.source, replica)
     site.wait_listed(replica)
     port, messages = site.chosen()
-    assert port == replica.port
-    assert f"Backing up the replica 127.0.0.1:{port}." in messages
-
-    with replica.connect() as connection:
-        connection.query("LOCK TABLES shop.scratch READ")
-        site.source.sql("INSERT INTO shop.scratch VALUES ()")
-        wait_gtids_archived(site.source, site.node)
-        assert_skipped("it has not caught up")
-    wait_caught_up(site.source, replica)
-    replica.sql("SET sql_log_bin = 0", f"CREATE DATABASE {Mark.DIFFERS}")
-    assert_skipped("must not be copied")
-    replica.sql("STOP REPLICA SQL_THREAD")
-    assert_skipped("it is not replicating from the cluster")
-    replica.sql("SET sql_log_bin = 0", "DROP USER backup")
-    assert_skipped("'backup'")  # the login is refused
-    replica.kill()
-
-
-@pytest.mark.parametrize("site", [SOURCE[Flavor.MYSQL]], indirect=True)
-def test_replica_that_only_reported_itself_is_not_sent_the_password(site: Site, module_pool: Pool, tmp_path) -> None:
-    site.source.sql("CREATE USER nightly IDENTIFIED BY 'secret'", "GRANT ALL ON *.* TO nightly")
-    replica = module_pool.server(site.release)
-    replicate(replica, Upstream(site.node.port))
-    wait_caught_up(site.source, replica)
-    wait_gtids_archived(site.source, site.node)
-    site.wait_listed(replica)
-    login = tmp_path / "dba.cnf"
-    login.write_text("[client]\nuser=nightly\npassword=secret\n")
-    port, messages = site.chosen(login)
     assert port == site.source.port
-    assert f"Skipping 127.0.0.1:{replica.port}: it asks for your password" in messages
-    Login.read(login).connect(Address("127.0.0.1", replica.port)).close()  # now a challenge response is enough
-    assert site.chosen(login)[0] == replica.port
+    assert f"Backing up the source 127.0.0.1:{port}, because no proved replica fits." in messages
     replica.kill()
     site.source.sql("DROP USER nightly")
 

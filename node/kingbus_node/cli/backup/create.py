@@ -63,7 +63,7 @@ from_option = click.option(
     "--from",
     "address",
     type=ServerAddress(),
-    help="The server to back up. By default, a replica of the cluster that has caught up, or else the source.",
+    help="The server to back up. By default, a managed replica whose rows are proved, or else the source.",
 )
 
 
