@@ -17,6 +17,9 @@ from support.commands import kingbus
 from support.failover.testbed import http_status, send_command
 from support.nodes.processes import ClusterProcess, NodeProcess
 
+READ_PRIVILEGES = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES"
+"""With these, the account that reads an external source's binlog can also compare that server."""
+
 
 def standby_section(
     directory: Path, ports: Sequence[int], user: str = REPLICATION_USER, password: str = REPLICATION_PASSWORD

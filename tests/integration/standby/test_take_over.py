@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.servers.providers import HEARTBEAT
-from support.standby import Site, name, standby_section
+from support.standby import READ_PRIVILEGES, Site, name, standby_section
 from support.workloads.repeating import repeating
 
 from kingbus_node.api.problem_codes import ProblemCode
@@ -33,7 +33,9 @@ def start_old_source(pool, release):
         "CREATE EVENT ledger.nightly ON SCHEDULE AT '2037-01-01' DO DELETE FROM ledger.notes",
         "CREATE EVENT ledger.retired ON SCHEDULE AT '2037-01-01' DISABLE DO DELETE FROM ledger.notes",
     )
-    old.sql("SET sql_log_bin = 0", f"GRANT EVENT ON *.* TO {REPLICATION_USER}")
+    old.sql("SET sql_log_bin = 0", f"GRANT {READ_PRIVILEGES} ON *.* TO {REPLICATION_USER}")
+    if old.flavor is Flavor.MARIADB:
+        old.sql("SET sql_log_bin = 0", f"GRANT SLAVE MONITOR ON *.* TO {REPLICATION_USER}")
     return old
 
 
@@ -63,10 +65,7 @@ def test_takeover_loses_no_commit_and_leaves_the_old_source_alone(pool, release,
     first, second = site.servers
 
     site.replay_log(is_compared=False)
-    status = site.wait(lambda s: all("has not been compared" in str(one.obstacle) for one in s.servers), "the doubts")
-    assert not status.standby.ready
-    for server in site.servers:
-        site.record_comparison(server)
+    site.wait(lambda status: all(one.proved for one in status.servers), "the leader's comparisons")
 
     with Ledger(old.port, WRITER, clients=2) as ledger:
         status = site.wait_ready()
@@ -218,8 +217,8 @@ def test_way_back_needs_a_working_replica_and_can_be_undone(pool, release, tmp_p
         administrator.query("COMMIT")
     # The server keeps its list of transactions for a moment.
     wait_until(lambda: not site.post(TAKE_OVER, {"dry_run": True})["obstacles"], 60, "no obstacle", interval=0.5)
-    assert any("time_zone ('+08:00'" in warning for warning in site.post(TAKE_OVER, {"dry_run": True})["warnings"])
     site.post(TAKE_OVER)
+    assert new.value("SELECT @@GLOBAL.time_zone") == "+08:00"
 
     if old.flavor is Flavor.MARIADB:
         old.sql("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
