@@ -115,12 +115,12 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     own.write_text(own.read_text() + "# The auditors want 90 days\nstorage: {retention: {max_age: 90d}}\n")
     (cluster / host / "repl.password").write_text("changed")
     before = contents(cluster), contents(etc.parent)
-    assert f"-- Restart {host} for its new settings" in reader.type("kingbus config apply --dry-run")
+    assert f"-- Update {host}: " in reader.type("kingbus config apply --dry-run")
     assert (contents(cluster), contents(etc.parent)) == before
     reader.type(f"kingbus setup {host}\ncluster/update.sh\n. cluster/env")
     assert "90d" in (etc / "kingbus.yaml").read_text()
     assert "source:" in own.read_text()
-    assert starts(shell) == [3]
+    assert starts(shell) == [2]
 
     reader.type("kingbus config apply\nkingbus config check --config cluster/kingbus.yaml\nkingbus config check")
     assert "90d" in (cluster / "kingbus.yaml").read_text()
@@ -129,4 +129,4 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     (cluster / "repl.password").write_text("again")
     reader.type("cluster/update.sh")
     connect(3306, host=host, user="repl", password="again").close()
-    assert starts(shell) == [3]
+    assert starts(shell) == [2]
