@@ -37,8 +37,10 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
+from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
+from kingbus_node.util.typed_json import decode, encode
 
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most; a clone's part ends with its packet
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
@@ -226,13 +228,23 @@ class BackupStore:
         chunks = (data[at : at + PART_BYTES] for at in range(0, len(data), PART_BYTES))
         return self.write_parts(backup_id + _FINGERPRINTS, chunks)
 
-    def commit(self, backup: Backup) -> None:
-        """Write the manifest, if the bucket has all the parts."""
+    def commit(self, backup: Backup, setup: ServerSetup | None = None) -> None:
+        """Write the manifest, if the bucket has all the parts. Its body is the `setup` of the backup's server."""
         found = backup.objects - self.missing_parts(backup)
         if found != backup.objects:
             raise BucketError(f"{self._bucket.url} has {found} of the {backup.objects} parts that were uploaded")
         kind = _BY_POSITION if backup.position else backup.kind
-        self.upload(manifest_name(backup.id), {**asdict(backup), "kind": kind}, b"")
+        body = b"" if setup is None else json.dumps(encode(setup)).encode()
+        self.upload(manifest_name(backup.id), {**asdict(backup), "kind": kind}, body)
+
+    def read_setup(self, backup_id: str) -> ServerSetup | None:
+        """Return the setup of a backup's server, or None if it has none. Also raises NoObjectError."""
+        name = manifest_name(backup_id)
+        _, body = self.download(name)
+        try:
+            return decode(ServerSetup, json.loads(body)) if body else None
+        except (TypeError, ValueError) as error:
+            raise ObjectError(f"{name} has an invalid body: {error!r}") from error
 
     def missing_parts(self, backup: Backup, tick: Callable[[], None] = lambda: None, *, quick: bool = False) -> int:
         """Return how many parts of a backup the bucket lacks. That takes a request and a `tick` for every `PAGE` of

@@ -17,6 +17,14 @@ accept_differences_option: Final = click.option(
     help="Continue even if the comparison finds that the server's data differs from the source or backup. The server "
     "is then marked, so that Kingbus never promotes it, copies it or backs it up.",
 )
+accept_difference_option: Final = click.option(
+    "--accept-difference",
+    "accepted_differences",
+    metavar="NAME",
+    multiple=True,
+    callback=lambda _context, _option, names: tuple(map(_difference_name, names)),
+    help="Let the server differ from the source in this setting or object, such as time_zone. Repeatable.",
+)
 connections_option: Final = click.option(
     "--connections",
     metavar="N",
@@ -68,9 +76,16 @@ _OPTIONS: Final = (
                  help="The Kingbus address that the server will replicate from, such as a load balancer in front of "
                  "the nodes. Repeatable. By default, the nodes' own addresses."),
     accept_differences_option,
+    accept_difference_option,
     connections_option,
     max_blocking_time_option,
 )  # fmt: skip
+
+
+def _difference_name(text: str) -> str:
+    if not text.strip() or "," in text or "=" in text:
+        raise click.BadParameter("expected one name without a value, such as time_zone")
+    return text.strip()
 
 
 def fill_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -10,6 +10,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.fill_options import accept_difference_option
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
@@ -110,6 +111,7 @@ ignore_replica_option: Final = click.option(
     is_flag=True,
     help="Turn GTIDs on (gtid_mode = ON). Without this option, the command does so only if failover needs them.",
 )
+@accept_difference_option
 @replica_option
 @ignore_replica_option
 @click.option(

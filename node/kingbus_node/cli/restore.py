@@ -13,7 +13,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.fill_options import accept_difference_option, connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     DIR,
@@ -79,6 +79,7 @@ _NAMED_TOGETHER: Final = ("--skip-gtid", "--backup", "--accept-differences", "--
     "covers only part of the server, a replayed ALTER TABLE has made up values, or later transactions have written "
     "values from a --skip-gtid transaction back into rows.",
 )
+@accept_difference_option
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
 @node_file_option
@@ -114,6 +115,7 @@ def restore(
     skip_gtid: tuple[str, ...],
     backup: str | None,
     accept_differences: bool,
+    accepted_differences: tuple[str, ...],
     connections: int,
     source_defaults_file: Path | None,
     listen: str | None,
@@ -147,6 +149,7 @@ def restore(
             "--dry-run": job.dry_run,
             "--defaults-file": job.defaults_file is not None,
             "--table": bool(tables),
+            "--accept-difference": bool(accepted_differences),
             "--connections": bool(connections),
             "--source-defaults-file": source_defaults_file is not None,
         },
@@ -169,6 +172,7 @@ def restore(
         backup=backup,
         skip=skip_gtid,
         accept_differences=accept_differences,
+        accepted_differences=accepted_differences,
         tables=patterns,
         connections=connections,
     )

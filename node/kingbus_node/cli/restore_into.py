@@ -128,7 +128,7 @@ def _describe_opening(plan: ChangingPlan, server: Address, *, keeps_data: bool) 
 
 def _describe_settings(preparation: Preparation) -> Iterator[str]:
     if preparation.variables.get("event_scheduler") == "ON":
-        yield "  Turn event_scheduler off, and leave it off."
+        yield "  Turn event_scheduler off, and leave it off unless the cluster waits for this server."
     changes = [f"{name}={value or repr('')}" for name, value in preparation.settings.items()]
     if preparation.journal is None or not preparation.journal.server_id:  # the server has its own settings
         yield f"  Until the end, lift all replication filters, and set {', '.join(['another server_id', *changes])}."

@@ -65,7 +65,9 @@ def settings_to_end(seen: Observation) -> dict[Address, Hazard]:
 def _may_lose_workers(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
     if endpoint == seen.source or status.dialect.is_mariadb or not status.parallel.has_workers:
         return False
-    return not (status.stopping or status.backup or status.is_held) and may_change(seen.config, seen.state, endpoint, status)
+    return not (status.stopping or status.backup or status.is_held) and may_change(
+        seen.config, seen.state, endpoint, status
+    )
 
 
 def _is_recorded(seen: Observation, replica: PolledServer) -> bool:

@@ -47,3 +47,16 @@ class Behaviour:
         """Return the objects of one kind by name."""
         prefix = kind.key("")
         return {key.removeprefix(prefix): value for key, value in self.objects.items() if key.startswith(prefix)}
+
+
+@dataclass(frozen=True, slots=True)
+class ServerSetup:
+    """What a copy of a server needs besides its databases. A backup stores it, without any password."""
+
+    behaviour: Behaviour
+    definitions: Mapping[str, str] = field(default_factory=dict)
+    """The statements that create the objects of which `Behaviour.objects` has only a digest, by the same keys."""
+    runs_events: bool = False
+    """Whether its event scheduler was on."""
+    outdated: Mapping[str, str] = field(default_factory=dict)
+    """The values that the log still had for settings which this server, the source, had changed since."""

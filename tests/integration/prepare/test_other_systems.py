@@ -87,9 +87,11 @@ def test_mariadb_lines_include_what_only_set_global_has_set(pool):
     source, candidate = (pool.add(StockServer(ensure(MARIADB), pool.directory / name)) for name in ("a", "b"))
     values = {"read_only": 1, "sync_binlog": 1, "slave_net_timeout": 7, "server_id": 55}
     candidate.sql(*(f"SET GLOBAL {name} = {value}" for name, value in values.items()))
-    source.sql("SET GLOBAL init_connect = 'SET NAMES utf8mb4'")
-    output = prepare(source, candidate)
-    assert f"{candidate.port} differs from 127.0.0.1:{source.port} in init_connect" in output
+    source.restart_with("[mysqld]\ninnodb_ft_min_token_size = 2\nft_min_word_len = 2\n")
+    values["innodb_ft_min_token_size"] = 2
+    output = prepare(source, candidate, options="--accept-difference ft_min_word_len")
+    assert "--accept-difference innodb_ft_min_token_size" in output
+    assert "ft_min_word_len" not in option_lines(output, candidate)
     candidate.restart_with(option_lines(output, candidate))
     assert {name: candidate.value(f"SELECT @@{name}") for name in values} == values
     assert option_lines(prepare(source, candidate), candidate) == ""

@@ -224,7 +224,8 @@ def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: 
         options |= {"sql-generate-invisible-primary-key": "ON", "sql-require-primary-key": "ON"}
     server = pool.server(accident.release, options)
     before = settings(server)
-    accident.restore(server, accident.drop)
+    own = ["default_storage_engine", "max_allowed_packet", "sql_generate_invisible_primary_key"]
+    accident.restore(server, accident.drop, accepted_differences=[*own, "sql_require_primary_key"])
     assert settings(server) == before | {"event_scheduler": "OFF"}
     server.sql("SET GLOBAL max_allowed_packet = 16777216")
     assert contents(server) == accident.before

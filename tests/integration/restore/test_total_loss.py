@@ -157,7 +157,7 @@ def test_empty_server_without_failover_gets_a_route_only_by_a_log_reset(pool, ar
 @pytest.mark.long
 def test_total_loss_page_works_on_hosts(pool, archive, tmp_path):
     db1, db2 = (pool.add(StockServer(ensure("mysql-8.4"), pool.directory / host)) for host in ("db1", "db2"))
-    db1.sql(*SHOP, INSERT)
+    db1.sql(*SHOP, INSERT, "SET PERSIST time_zone = '+02:00'")
     shell = Shell(tmp_path, db1)
     try:
         reader = install(shell, 1, "--candidate db2:3306", db2=db2)
@@ -180,5 +180,6 @@ def test_total_loss_page_works_on_hosts(pool, archive, tmp_path):
         reader.follow(PAGE, "## 3. Fill the candidates")
         reader.watch(PAGE, "## Check the result", until="^Protected +yes$")
         assert db1.sql(ROWS) == db2.sql(ROWS) == [(1,), (2,), (3,)]
+        assert db1.sql("SELECT @@event_scheduler, @@time_zone") == [("ON", "+02:00")]
     finally:
         shell.end()

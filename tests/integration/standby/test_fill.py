@@ -150,7 +150,11 @@ def test_fill_adds_the_accounts_of_the_source_and_keeps_its_own(pool, tmp_path, 
     standby = Standby.of(source.port, pool, new, tmp_path)
     (server,) = standby.servers
 
-    assert "all are equal" in succeeded(standby.auto_fill(server))
+    if is_mysql:
+        refusal = standby.auto_fill(server)
+        assert "legacy@% could not log in" in f"{refusal.exception}{refusal.output}"
+        assert not server.sql("SHOW DATABASES LIKE 'shop'")
+    assert "all are equal" in succeeded(standby.add(server, "--accept-difference=mysql_native_password"))
 
     assert (executed_gtids(source), source.sql("SHOW PLUGINS")) == before
     uncopied = standby.uncopied()

@@ -7,7 +7,14 @@ from typing import Final
 
 from kingbus_node.dbserver.behaviour.carry import carry_statement, option_line
 from kingbus_node.dbserver.behaviour.read import ACCOUNTS_TABLE
-from kingbus_node.dbserver.behaviour.variables import IMPLIED, OF_NEW_FEATURES, common_name, may_differ, needs_restart
+from kingbus_node.dbserver.behaviour.variables import (
+    FIXED_AT_INITIALIZATION,
+    IMPLIED,
+    OF_NEW_FEATURES,
+    common_name,
+    may_differ,
+    needs_restart,
+)
 from kingbus_node.dbserver.dialect import Dialect, quote, quote_name
 from kingbus_node.store.behaviour import Behaviour, Kind
 from kingbus_node.util.problems import Text
@@ -95,10 +102,14 @@ def _compare_settings(source: Behaviour, copy: Behaviour) -> Iterator[Difference
 
 
 def _setting(dialect: Dialect, name: str, value: str, own: str) -> Difference:
+    fact = f"has {name} = {quote(own)} instead of {quote(value)}"
+    if name in FIXED_AT_INITIALIZATION:
+        remedy = f"initialize it again with this line in my.cnf: {option_line(name, value)}"
+        return Difference(name, fact, value, own, remedy=remedy)
     is_settable = not needs_restart(dialect, name, own)
     return Difference(
         name,
-        f"has {name} = {quote(own)} instead of {quote(value)}",
+        fact,
         value,
         own,
         is_settable=is_settable,

@@ -17,7 +17,7 @@ from kingbus_node.store.behaviour import Behaviour, Kind
 
 ACCOUNTS_TABLE: Final = "mysql.user"
 
-_DENIED: Final = (1044, 1142, 1143)
+_UNREADABLE: Final = (1044, 1142, 1143, 1146)  # the account may not read the table, or a load has dropped it
 _NAMED_ACCOUNTS: Final = 5
 _DAYS: Final = ("2026-01-15", "2026-03-20", "2026-04-02", "2026-07-15", "2026-10-15", "2026-10-29")
 """Days whose offsets tell apart the rules for daylight saving time. They are fixed, so that the result is too."""
@@ -156,7 +156,7 @@ def _rows_if_allowed(server: Queries, query: str) -> Sequence[Row] | None:
     try:
         return server.query(query)
     except (QueryError, Refused) as error:
-        if error.code in _DENIED:
+        if error.code in _UNREADABLE:
             return None
         raise
 

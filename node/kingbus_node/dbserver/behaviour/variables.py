@@ -86,11 +86,13 @@ _MAY_DIFFER: Final = (
 _MATCH_ALL_THE_SAME: Final = ("ft_stopword_file", "disconnect_on_expired_password", "log_bin_trust_function_creators")
 _PATTERN: Final = re.compile("|".join(fnmatch.translate(word) for group in _MAY_DIFFER for word in group.split()))
 
+FIXED_AT_INITIALIZATION: Final = ("lower_case_table_names", "innodb_page_size")
 _READ_ONLY: Final = (
-    *("disabled_storage_engines", "lower_case_table_names", "secure_timestamp", "skip_grant_tables"),
+    *FIXED_AT_INITIALIZATION,
+    *("disabled_storage_engines", "secure_timestamp", "skip_grant_tables"),
     *("skip_name_resolve", "skip_show_database", "ft_max_word_len", "ft_min_word_len", "ft_query_expansion_limit"),
     *("ft_stopword_file", "innodb_ft_max_token_size", "innodb_ft_min_token_size", "ngram_token_size"),
-    *("innodb_locks_unsafe_for_binlog", "innodb_native_foreign_keys", "innodb_page_size", "innodb_rollback_on_timeout"),
+    *("innodb_locks_unsafe_for_binlog", "innodb_native_foreign_keys", "innodb_rollback_on_timeout"),
 )
 _READ_ONLY_IN_MYSQL: Final = ("disconnect_on_expired_password", "old")
 

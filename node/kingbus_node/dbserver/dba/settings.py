@@ -245,8 +245,6 @@ def _fixed_setting_refusals(
         yield refusal(
             "treats the case of table names differently", f"Initialize a server with lower_case_table_names={names}"
         )
-    if values.get("partial_revokes") and variables.get("partial_revokes") == "OFF":
-        yield refusal("would ignore the source's partial revokes", "Run SET PERSIST partial_revokes = ON on it")
     logs_statements = values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW"
     if logs_statements and not _has_offset_of(session, source, at):
         yield refusal(

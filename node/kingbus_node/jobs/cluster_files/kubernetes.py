@@ -209,6 +209,7 @@ def _set_modes(failover: Document, settings: SourceSettings) -> None:
     failover.pop("keepService", None)
     if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
         failover["rejoin"] = settings.failover.rejoin.capitalize()
+    _set_optional(failover, "acceptDifferences", [*settings.failover.accept_differences])
 
 
 def _duration(seconds: float) -> str:
@@ -514,6 +515,7 @@ def _set_servers(settings: Document, source: Document) -> None:
     _set_optional(settings["failover"], "crashed_after", failover.get("crashedAfter", ""))
     _set_optional(settings["failover"], "host_down_after", failover.get("hostDownAfter", ""))
     _set_optional(settings["failover"], "purge_binlogs", failover.get("purgeBinlogs", ""))
+    _set_optional(settings["failover"], "accept_differences", failover.get("acceptDifferences", []))
     entries = [*source["endpoints"], *failover.get("candidates", ())]
     by_address = dict(zip(map(str, _addresses(entries)), entries, strict=True))
     priorities = {server: entry["priority"] for server, entry in by_address.items() if "priority" in entry}

@@ -38,6 +38,7 @@ Filling a server:
 `whole_tables`   finds the tables that an interrupted load can keep
 `inventory`      records the objects that Kingbus has loaded, and may therefore delete
 `own_parts`      the accounts and plugins that a server keeps when its data is replaced
+`source_setup`   finds out how the source behaves, and `same_behaviour` gives the server those settings and objects
 `plugins`        installs plugins; `plugin_settings` avoids MySQL's deadlock during that
 
 Proving a copy:

@@ -369,6 +369,7 @@ def as_dump(store: BackupStore, backup: Backup) -> SqlDump:
         outline=lambda: _reporting_damage(store.read_outline(backup)),
         parts=(lambda ranges: _reporting_damage(store.read_ranges(backup, ranges))) if backup.outline_parts else None,
         backup=backup,
+        setup=partial(store.read_setup, backup.id),
     )
 
 

@@ -36,6 +36,7 @@ from kingbus_node.jobs.copies.plugins import CLONE, install_plugin, install_risk
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Problem, Text
@@ -90,6 +91,9 @@ class StoredClone:
     @property
     def size(self) -> int:
         return self.backup.bytes
+
+    def setup(self) -> ServerSetup | None:
+        return self.store.read_setup(self.backup.id)
 
     @property
     def taken(self) -> float:

@@ -7,6 +7,7 @@ from typing import Final
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import Status
+from kingbus_node.api.failover import ServerHealth
 from kingbus_node.api.replicas import Serving
 from kingbus_node.archive.positions import Anchor, has_position
 from kingbus_node.binlog.constants import Flavor
@@ -56,6 +57,8 @@ class ClusterView:
     filtered_users: Collection[str]
     api: AdminClient | None  # None when the leader itself rewinds a former source, and not a user's command
     managed: Collection[str] = ()  # the addresses of the source, the candidates and the read replicas
+    read_replicas: Collection[str] = ()
+    accepted_differences: Collection[str] = ()  # ``source.failover.accept_differences``
 
     @property
     def client(self) -> AdminClient:
@@ -250,6 +253,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         state = log_state(serving)
         # It is None until the cluster has read its first binlog from the source.
         if state.executed is not None:
+            servers = _managed_servers(client, status)
             return ClusterView(
                 nodes=nodes or [Address.parse(node) for node in serving.nodes],
                 source=Address.parse(str(status.source.endpoint), MYSQL_PORT),
@@ -261,7 +265,9 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
                 read_state=lambda: log_state(client.serving()),
                 filtered_users=serving.filtered_users,
                 api=client,
-                managed=_managed_servers(client, status),
+                managed=[one.server for one in servers],
+                read_replicas=[one.server for one in servers if one.reads_only],
+                accepted_differences=status.accepted_differences,
             )
         # The cluster is not going to connect to its source, so waiting would not help.
         if status.source.state in ("refused", "stopped"):
@@ -269,12 +275,12 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     raise OperationError("the cluster has no binlogs yet", Reason.CLUSTER, advice=Message("see ", suggest("status")))
 
 
-def _managed_servers(client: AdminClient, status: Status) -> list[str]:
-    """Return the addresses that failover manages. A new leader lists none until it begins to poll them."""
+def _managed_servers(client: AdminClient, status: Status) -> Sequence[ServerHealth]:
+    """Return the servers that failover manages. A new leader lists none until it begins to poll them."""
     servers = status.servers
     if not servers and status.failover != "off":
         servers = wait_until(lambda: client.status().servers, _FIRST_POLL_WAIT, _POLL_INTERVAL) or ()
-    return [one.server for one in servers]
+    return servers
 
 
 def log_state(serving: Serving) -> LogState:

@@ -29,6 +29,7 @@ class FillOptions:
     source_defaults_file: Path | None = None  # has the login for the source, if that is not the one for the server
     nodes: Sequence[Address] = ()  # the addresses that the server replicates from; by default, the nodes' own
     accept_differences: bool = False  # go on with a copy that differs from its original, and mark the server
+    accepted_differences: Sequence[str] = ()  # the settings and objects in which the server may differ from the source
     connections: int = 0  # for a dump; 0 for the default
     max_blocking_time: float = MAX_BLOCKING_TIME  # seconds, on the `donor`
     listen: Address | None = None  # where the server fetches a clone backup from this command

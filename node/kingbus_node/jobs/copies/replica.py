@@ -6,6 +6,7 @@ A rebuild uses the same steps to fill its server. Each kind of plan in `replica_
 2. Clone the donor or the backup, which restarts the server. If that fails, a dump may be loaded instead.
 3. Load the dump, and compare the server with that dump's fingerprints.
 4. Make the copy a replica's: delete the donor's channels, activate the copied accounts, and disable scheduled events.
+   Give it the source's settings.
 5. Start replication and catch up. A clone of a running server, or a physical copy, is compared only now.
 """
 
@@ -85,8 +86,9 @@ from kingbus_node.jobs.copies.replica_plan import (
 from kingbus_node.jobs.copies.replica_planner import plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
+from kingbus_node.jobs.copies.same_behaviour import SameBehaviour
+from kingbus_node.jobs.copies.source_setup import read_setup
 from kingbus_node.jobs.copies.sql_dump import PendingGtids
-from kingbus_node.jobs.copies.standby import accept_same_functions, warn_about_plugin
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Message
@@ -118,7 +120,8 @@ class NewReplica:
         """Run the checks of `add`, as if the server were already empty and had a free server_id. Change nothing."""
         check_account(self._session, self._cluster, account)
         with contextlib.ExitStack() as stack:
-            plan_replica(self._context, self._session, self._cluster, self._options, Purpose.EARLY_CHECK, stack)
+            plan = plan_replica(self._context, self._session, self._cluster, self._options, Purpose.EARLY_CHECK, stack)
+            self._plan_behaviour(plan, Purpose.EARLY_CHECK)
 
     def add(self, account: ReplicationAccount, finish: Callable[[], None] | None = None) -> FillReport | None:
         """Fill the server if it is empty, and let it catch up. Return None if it already was a replica.
@@ -201,6 +204,7 @@ class NewReplica:
         end_earlier_load(session, session.tick)
         with contextlib.ExitStack() as stack:
             plan = plan_replica(self._context, session, self._cluster, self._options, purpose, stack)
+            behaviour = self._plan_behaviour(plan, purpose)
             if before_changes is not None:
                 before_changes()
             if isinstance(plan, ContinueWithCopy):
@@ -219,8 +223,32 @@ class NewReplica:
                 own_settings = {}
                 final_plan = plan
             if final_plan.record.phase is not Phase.REPLAYING:  # otherwise an earlier run has done the rest
+                if isinstance(final_plan, DumpPlan):
+                    behaviour.before_load()
                 self._complete_copy(final_plan, own_settings)
+            behaviour.after_load()
         return final_plan
+
+    def _plan_behaviour(self, plan: Plan, purpose: Purpose) -> SameBehaviour:
+        """Return the steps that give the server the source's behaviour. Refuse a candidate for which they cannot."""
+        cluster = self._cluster
+        address = self._session.address
+        metadata = cluster.state.metadata
+        match plan:
+            case StreamDump(donor=donor) | CloneServer(donor=donor):
+                is_source = read_identity(donor).key == cluster.source_identity.key
+                setup = read_setup(donor, metadata, is_source=is_source, with_passwords=True)
+            case LoadBackup(dump=backup) | CloneBackup(clone=backup):
+                setup = backup.setup()
+            case _:
+                setup = None
+        # A former source is rebuilt in any case. Status then says what keeps it from being promoted.
+        is_candidate = cluster.manages(address) and str(address) not in cluster.read_replicas
+        is_strict = is_candidate and purpose is not Purpose.REBUILD
+        accepted = [*cluster.accepted_differences, *self._options.accepted_differences]
+        behaviour = SameBehaviour(self._session, metadata, setup, accepted, is_strict=is_strict)
+        behaviour.check()
+        return behaviour
 
     # Step 1: prepare
 
@@ -240,9 +268,6 @@ class NewReplica:
         if missing and not session.can_persist:
             self._observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
         change(session, gtid_settings, persist=True)
-        if self._cluster.is_standby:
-            accept_same_functions(session, self._cluster)
-            warn_about_plugin(session, self._cluster)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
         else:  # a rebuild's `before_changes` may have changed the server_id since the plan was made

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from kingbus_node.archive.backups import Backup
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.external_accounts import ExternalAccounts
+from kingbus_node.store.behaviour import ServerSetup
 
 
 class PendingGtids:
@@ -31,6 +32,8 @@ class SqlDump:
     parts: Callable[[Sequence[range]], Iterator[tuple[int, bytes]]] | None = None
     """Yields only the chunks that have these ascending byte ranges, each with its offset."""
     backup: Backup | None = None  # if it is from the archive
+    setup: Callable[[], ServerSetup | None] = lambda: None
+    """Returns that of the server whose backup it is."""
     ranges: Sequence[range] | None = None  # the bytes that `chunks` takes from `parts`; None if it reads everything
     external_accounts: Callable[[], ExternalAccounts] | None = None
     """For the dump of an external server, which has no grant tables: returns its accounts, once it has ended."""

@@ -5,16 +5,12 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dba.settings import change, missing_options
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.jobs.copies.plugins import loaded_plugins
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-
-_TRUSTS_FUNCTIONS: Final = "log_bin_trust_function_creators"  # usually ON at providers, whose customers lack SUPER
 
 
 class Mismatch(NamedTuple):
@@ -77,28 +73,6 @@ def _find_fill_mismatch(session: DbaSession, cluster: ClusterView, variables: So
 
 def _release(dialect: Dialect) -> str:
     return f"{dialect.product} {'.'.join(map(str, dialect.series))}"
-
-
-def accept_same_functions(session: DbaSession, cluster: ClusterView) -> None:
-    """Make the server permanently accept each CREATE FUNCTION that the source does. Its applier would stop at one."""
-    source = stored_variables(cluster.state.metadata)
-    if source is None or not source.global_values.get(_TRUSTS_FUNCTIONS):
-        return
-    wanted = {_TRUSTS_FUNCTIONS: "ON"}
-    if not session.can_persist and (missing := missing_options(session.variables(), wanted)):
-        session.observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
-    change(session, wanted, persist=True)
-
-
-def warn_about_plugin(session: DbaSession, cluster: ClusterView) -> None:
-    """Warn if the server lacks the authentication plugin that the source gives new accounts, as 8.4 may that of 8.0."""
-    source = stored_variables(cluster.state.metadata)
-    plugin = None if source is None else source.global_values.get("default_authentication_plugin")
-    if plugin and plugin not in loaded_plugins(session):
-        session.observer.note(
-            f"Warning: the source gives new accounts {plugin}, which {session.address} has not loaded. Such accounts "
-            f"cannot log in there, and creating one stops its applier. Start it with {plugin} = ON in my.cnf."
-        )
 
 
 def find_own_donors(cluster: ClusterView, server: Address) -> list[Address]:

@@ -446,6 +446,7 @@ class _Addition:
             options.rejoin,
             replicas=options.replicas,
             ignored_replicas=options.ignored_replicas,
+            accepted_differences=options.fill.accepted_differences,
             logins={self._server: own_login},
             lists_candidates=lists_candidates,
             replaces_data=replaces_data,

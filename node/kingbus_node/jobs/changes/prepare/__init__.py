@@ -13,6 +13,7 @@ missing.
 `external_source`  checks a standby's source, and writes ``source.standby``
 `short_waits`      the short waits for a failed source, for a new cluster that can rewind its former source
 `server_plan`      the settings that one server lacks
+`same_behaviour`   the differences from the source that need a restart or a decision
 `row_format`       binlog_format = ROW for all servers, and the parallel apply that depends on it
 `console`          the changes that need a provider's console, in that provider's words
 `accounts`         the cluster's accounts, which with failover are created on each server

@@ -120,6 +120,13 @@ def plan_configuration(
             advice="Name one of these as the source, correct source.endpoints, or choose another directory with --to",
         )
     failover = _plan_failover(settings, request, server, knows_rejoin=knows_rejoin, has_nodes=has_nodes)
+    accepted = settings.failover.accept_differences
+    if request.accepted_differences and not has_failover(files, request):
+        raise OperationError(
+            "--accept-difference is for a cluster with failover",
+            Reason.REQUEST,
+            advice="Name a server with --candidate",
+        )
 
     def edit(source: Document) -> None:
         # A configuration with ``user_file`` takes the name from there. `name_accounts` refuses another one.
@@ -128,6 +135,8 @@ def plan_configuration(
         source.setdefault("password_file", SOURCE_PASSWORD)
         if failover is not None:
             failover.apply(source)
+        if added := [name for name in request.accepted_differences if name not in accepted]:
+            source["failover"]["accept_differences"] = [*accepted, *dict.fromkeys(added)]
 
     files.change_source(edit)
     _add_first_user(files)

@@ -27,7 +27,9 @@ from kingbus_node.jobs.changes.prepare.configuration import describe_ca_trust, p
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import has_same_server, naming
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, Document, fingerprint, pins_keys
+from kingbus_node.jobs.copies.source_setup import await_behaviour
 from kingbus_node.jobs.copies.standby import Mismatch, find_replication_mismatch
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.pem import read_pem
 from kingbus_node.util.problems import Message, Text
@@ -154,6 +156,13 @@ class ExternalSource:
             self.hides_writer |= info.replicates
             for warning in info.warnings:
                 self._observer.note_once(f"Warning: {warning}.")
+
+    def behaviour(self) -> Behaviour | None:
+        """Return how it behaves, or None for another cluster, whose nodes are no database."""
+        for endpoint in self._plain_servers():
+            with naming(endpoint.address):
+                return await_behaviour(endpoint.connection)
+        return None
 
     def warn_if_undumpable(self) -> None:
         """Name the privileges that the account lacks for a fill, which may also use another login or a backup."""

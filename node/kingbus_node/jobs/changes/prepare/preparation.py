@@ -23,7 +23,6 @@ from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
-from kingbus_node.dbserver.session_defaults import differing_session_defaults
 from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare import (
     auto_position,
@@ -44,6 +43,7 @@ from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
 from kingbus_node.jobs.changes.prepare.members import Members
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
+from kingbus_node.jobs.changes.prepare.same_behaviour import plan_same_behaviour
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_file_lines
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers, refuse_second_name
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
@@ -57,6 +57,8 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.plugin_settings import restore_settings
 from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
+from kingbus_node.jobs.copies.source_setup import await_behaviour
+from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import mention, shell_words, suggest
@@ -115,7 +117,7 @@ def _work_on(server: ServerPlan, *, is_source: bool) -> Iterator[Text]:
             "with failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server "
             "is in use, add these lines once the nodes run."
         )
-    for work in server.todo:
+    for work in (*server.differences, *server.todo):
         yield Message(f"{server.address} ", work, ".")
 
 
@@ -327,6 +329,7 @@ class _Preparation:
         # A server that failover manages gets its access mode from the leader.
         unguarded = [server for server in empty if self._is_standby and not server.is_managed(admin.user)]
         self._plan_settings(admin, empty)
+        self._plan_same_behaviour(empty)
         gtids = self._plan_gtids()
         risks = list(self._plugin_risks())
         # The DBA must act before GTIDs can be turned on. `_plan_gtids` has added the steps to the servers' work.
@@ -362,7 +365,6 @@ class _Preparation:
         writer = self._external.dialect if self._external else None if self._is_standby else source.dialect
         row_format.plan_parallel_apply(self._servers, None if self._cluster is None else self._cluster.view, writer)
         self._plan_failover_off(admin)
-        self._compare_session_defaults()
         self._describe_rewind(admin)
         # The nodes cannot tell a source with a channel from a demoted one, so it stays unwritable after a restart.
         for channel in () if self._is_standby else source.channels:
@@ -532,13 +534,22 @@ class _Preparation:
                 if not path.exists() and not server.is_managed(admin.user):
                     self._files.changes[path] = failover_off.script(server)
 
-    def _compare_session_defaults(self) -> None:
-        for server in self._candidates:
-            if names := differing_session_defaults(self._source.variables, server.variables):
-                self._observer.note_once(
-                    f"Warning: {server.address} differs from {self._source.address} in {', '.join(names)}, so "
-                    "applications would behave differently after a failover. Give both the same values."
-                )
+    def _plan_same_behaviour(self, empty: Sequence[ServerPlan]) -> None:
+        """Add to each candidate's work the differences from the source that need a restart or a decision."""
+        failover = self._files.config.source.failover
+        candidates = [server for server in self._candidates if server.address not in failover.read_replicas]
+        if candidates and (source := self._source_behaviour()) is not None:
+            for server in candidates:
+                with naming(server.address):
+                    plan_same_behaviour(server, source, failover.accept_differences, is_empty=server in empty)
+
+    def _source_behaviour(self) -> Behaviour | None:
+        """Return None for a standby that does not know it yet. The fill then asks the server that it copies."""
+        if not self._is_standby:
+            return await_behaviour(self._source.session)
+        if self._external is not None:
+            return self._external.behaviour()
+        return None if self._cluster is None else self._cluster.view.state.metadata.behaviour
 
     def _describe_rewind(self, admin: NodeAccount) -> None:
         is_chosen_now = self._starts_with_failover or self._request.rejoin is not None

@@ -23,6 +23,7 @@ class PrepareRequest:
     members: Sequence[Address] = ()  # servers that another system may promote
     replicas: Sequence[Address] = ()  # further servers that turn GTIDs on with the source
     ignored_replicas: Sequence[str] = ()  # the IDs of readers that need not
+    accepted_differences: Sequence[str] = ()  # to add to ``source.failover.accept_differences``
     directory: Path = Path()  # for the cluster's files, which need not exist yet
     logins: Mapping[Address, Login] = field(default_factory=dict)  # for servers that lack the source's accounts
     lists_candidates: bool = True  # false to leave source.failover in the files as it is

@@ -40,6 +40,7 @@ class ServerPlan:
     :ivar persist: the settings to change now
     :ivar option_lines: the settings that need my.cnf and a restart
     :ivar todo: other work that is left to the DBA, each as a phrase that follows the server's name
+    :ivar differences: such phrases on what keeps it from behaving as the source does
     :ivar parallel: the change that lets it keep pace with the source
     :ivar parallel_lines: the lines for my.cnf that keep that change, if the server needs no restart for other lines
     """
@@ -59,6 +60,7 @@ class ServerPlan:
         self.persist: dict[str, str] = {}
         self.option_lines: dict[str, str] = {}
         self.todo: list[Text] = []
+        self.differences: list[str] = []
         self.parallel = ParallelChange()
         self.parallel_lines: dict[str, str] = {}
 
@@ -79,7 +81,7 @@ class ServerPlan:
     @property
     def has_work(self) -> bool:
         """Whether something is left to the DBA."""
-        return bool(self.option_lines or self.todo)
+        return bool(self.option_lines or self.todo or self.differences)
 
     @property
     def is_delayed(self) -> bool:

@@ -43,12 +43,14 @@ from kingbus_node.jobs.copies.history import History, check_archive_history, des
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
+from kingbus_node.jobs.copies.source_setup import read_setup
 from kingbus_node.jobs.copies.tool_output import tool_output
 from kingbus_node.jobs.recovery.backup.choose_server import choose_server
 from kingbus_node.jobs.recovery.backup.clone_checks import check_donor, read_upper_bound
 from kingbus_node.jobs.recovery.backup.clone_recorder import CloneRecorder
 from kingbus_node.jobs.recovery.backup.first_upload import await_archive
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
@@ -112,6 +114,7 @@ class _Checked(NamedTuple):
     filters: str  # see `_binlog_filters`
     warnings: list[Text]
     is_encrypted: bool  # a clone of it has encryption keys
+    setup: ServerSetup
 
 
 def create_backup(
@@ -144,7 +147,9 @@ def _attempt_backup(
         address = request.server
     else:
         address, login = _choose_server(context, catalog, kind)
-    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, client, login, address, kind)
+    end, dialect, identity, filters, warnings, is_encrypted, setup = _check_server(
+        catalog, client, login, address, kind
+    )
     recorder: CloneRecorder | None = None
     outline = DumpOutline()
 
@@ -204,7 +209,7 @@ def _attempt_backup(
             server_clock=after.clock,
             **parts._asdict(),
         )
-        store.commit(backup)
+        store.commit(backup, setup)
     return BackupResult(backup, warnings)
 
 
@@ -261,7 +266,9 @@ def _check_server(
         is_replica = bool(read_channels(connection))
         is_writable = read_access(connection).mode is AccessMode.READ_WRITE
         # Only the source's filters keep changes out of the archive.
-        filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
+        is_source = identity.key == source_identity(end)
+        filters = _binlog_filters(connection) if is_source else ""
+        setup = read_setup(connection, end.metadata, is_source=is_source, with_passwords=False)
     if by_position:
         refuse_unless_source(address, identity, end)
     else:
@@ -278,7 +285,7 @@ def _check_server(
             f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
             "in the backup. Remove the filter, and take a new backup."
         )
-    return _Checked(end, dialect, identity, filters, warnings, is_encrypted)
+    return _Checked(end, dialect, identity, filters, warnings, is_encrypted, setup)
 
 
 def _require_dump(kind: BackupKind) -> None:

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, assert_never
 
+from kingbus_node.archive.backups import BackupStore, is_backup_id
+from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.errors import BinlogError
@@ -27,6 +29,7 @@ from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.copies import journal
@@ -38,7 +41,9 @@ from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.readable import read_before_deleting
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.resume import resume_position, set_position
+from kingbus_node.jobs.copies.same_behaviour import SameBehaviour
 from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
+from kingbus_node.jobs.copies.source_setup import source_runs_events
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
@@ -62,6 +67,7 @@ from kingbus_node.jobs.recovery.restore.scheduled_events import disable_events, 
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_start, has_gtid
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
+from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -86,12 +92,50 @@ class RestoreInto:
         self._restore = restore
         self._session = session
         self._channel = channel.ReplicaChannel(session)
+        self._setup: ServerSetup | None = None  # of the backup in the last plan
 
     def plan(self, request: RestoreRequest) -> RestorePlan:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
         self._session.lock()
         self._session.perform(self._stop_earlier_run, lambda: None)
-        return RestorePlanner(self._restore, self._session, request).plan()
+        plan = RestorePlanner(self._restore, self._session, request).plan()
+        self._setup = self._read_setup(plan)
+        if not isinstance(plan, NothingToDoPlan):
+            self._behaviour(plan).check()
+        return plan
+
+    def _read_setup(self, plan: RestorePlan) -> ServerSetup | None:
+        """Return the setup that the plan's backup has recorded, or the backup that an earlier run has loaded."""
+        if plan.dump is not None:
+            return plan.dump.setup()
+        earlier = None if isinstance(plan, NothingToDoPlan) else plan.preparation.journal
+        if earlier is not None and is_backup_id(earlier.backup):
+            catalog = self._restore.catalog
+            with contextlib.suppress(NoObjectError, ColdObjectError):  # the log still has most settings
+                return BackupStore(catalog.bucket, catalog.keys).read_setup(earlier.backup)
+        return None
+
+    def _behaviour(self, plan: RestorePlan) -> SameBehaviour:
+        metadata = self._restore.state.metadata
+        accepted = plan.request.accepted_differences
+        return SameBehaviour(self._session, metadata, self._setup, accepted, is_strict=_may_become_source(plan))
+
+    def settle_event_scheduler(self, plan: RestorePlan, *, is_next_source: bool) -> list[Text]:
+        """Start the scheduler of a restored server if the source ran it, and return the notes on that.
+
+        Any other server than the next source keeps it off, because the events would change the restored rows.
+        """
+        session = self._session
+        if not _may_become_source(plan) or not source_runs_events(self._restore.state.metadata, self._setup):
+            return []
+        state = session.variables()["event_scheduler"]
+        if is_next_source and state == "OFF":
+            session.observer.step(f"Start the event scheduler of {session.address}, as on the source")
+            session.run("SET GLOBAL event_scheduler = ON")
+        elif state != "ON" and list_events(session, "STATUS = 'ENABLED'"):
+            how = "run SET GLOBAL event_scheduler = ON" if state == "OFF" else "restart it with event_scheduler = ON"
+            return [f"The source ran its scheduled events. Once this server replaces it, {how}."]
+        return []
 
     def _stop_earlier_run(self) -> None:
         end_earlier_load(self._session, self._session.tick)
@@ -126,6 +170,7 @@ class RestoreInto:
         """Replace the server's data with a dump, and replay the binlogs."""
         self._read_backup_before_deleting(plan)
         plan = self._settle_clone(plan)  # if an earlier run has left one
+        self._behaviour(plan).before_load()
         listener = self._start_listener(plan, serving)
         record = _next_journal(plan)
         set_position(self._session, record, plan.start.at)
@@ -434,6 +479,9 @@ class RestoreInto:
         record_skipped(session, plan.replay.skipped)
         if record.spare:
             record_objects(session)
+        if _may_become_source(plan):
+            carried = self._behaviour(plan).after_load(record.settings)
+            record.settings = {name: value for name, value in record.settings.items() if name not in carried}
         self._change_back(record, finished=not record.spare)  # a spare's journal allows the next run to empty it
         return notes
 
@@ -484,6 +532,10 @@ class RestoreInto:
         # the server's accounts, and after half a load, a flush could lock everybody out.
         flush = [FLUSH_PRIVILEGES] if was_replaying and record.is_whole_server else []
         change_back(session, record.settings, update_journal, *flush)
+
+
+def _may_become_source(plan: RestorePlan) -> bool:
+    return plan.tables is None and not plan.request.spare
 
 
 def _remembering(own: OwnParts) -> str:

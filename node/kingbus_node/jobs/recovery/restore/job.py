@@ -89,6 +89,9 @@ def restore_server(
     if request.source_defaults_file is not None:
         logins.append(Login.read(request.source_defaults_file))
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
+    if (settings := context.cluster.source_settings()) is not None:
+        accepted = (*settings.failover.accept_differences, *choices.accepted_differences)
+        choices = replace(choices, accepted_differences=accepted)
     # A server with only some tables cannot become the cluster's source.
     if not choices.tables:
         choices = replace(choices, awaits_source=partial(_awaits_source, context))
@@ -113,8 +116,10 @@ def restore_server(
                 context.observer.note(Message("A dump is loaded instead, because ", refusal, "."))
                 show_plan(plan, restore)
                 notes = into.run(plan, config.serve, request.listen, directory)
-            if set_up_source is not None and choices.is_awaited(request.server):
+            is_awaited = choices.is_awaited(request.server)
+            if set_up_source is not None and is_awaited:
                 set_up_source(session)
+            notes += into.settle_event_scheduler(plan, is_next_source=is_awaited)
             return RestoreResult(plan, notes, into.kept_mistakes(plan))
         except Disconnected as error:
             raise OperationError(

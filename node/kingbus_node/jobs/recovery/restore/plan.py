@@ -58,6 +58,7 @@ class RestoreRequest:
     :ivar skip: ``--skip-gtid``: the transactions to leave out, as typed
     :ivar managed: the cluster's source and candidates, which must not be overwritten
     :ivar accept_differences: ``--accept-differences``
+    :ivar accepted_differences: the settings and objects in which the server may differ from the source
     :ivar spare: the server is a scratch server of ``backup verify`` or ``binlogs undo``. It keeps its journal at the
         end, which allows the next run to delete its data
     :ivar tables: ``--table``: valid patterns. Without any, the whole server is restored
@@ -74,6 +75,7 @@ class RestoreRequest:
     skip: Sequence[str] = ()
     managed: Collection[Address] = ()
     accept_differences: bool = False
+    accepted_differences: Sequence[str] = ()
     spare: bool = False
     tables: Sequence[str] = ()
     connections: int = 0
