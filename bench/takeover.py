@@ -21,7 +21,7 @@ from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 from support.workloads.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.instance import REPLICATION_USER, Server
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
@@ -62,6 +62,7 @@ def _fill(old: Server, megabytes: int) -> None:
     old.sql(
         f"CREATE USER {_USER}",
         f"GRANT INSERT ON shop.* TO {_USER}",
+        f"GRANT SELECT ON *.* TO {REPLICATION_USER}",  # to read its settings
         "CREATE DATABASE shop",
         *(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY AUTO_INCREMENT, note TEXT)" for table in ("seed", "orders")),
         "INSERT INTO shop.seed (note) VALUES " + ", ".join(["(HEX(RANDOM_BYTES(500)))"] * 1000),
