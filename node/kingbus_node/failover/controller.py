@@ -271,6 +271,7 @@ class FailoverController:
         notes = [
             seen.possible_loss(),
             describe_accepted_doubt(target) if seen.is_in_doubt(target) else None,
+            None if seen.is_managed else _describe_unproved(target),
         ]
         if seen.status(former) is not None:
             with contextlib.suppress(ServerError), self.topology.connect(former) as server:
@@ -543,6 +544,11 @@ def _refuse_in_standby(seen: Observation) -> None:
     if seen.is_standby:
         advice = Message("To make one of its servers the source, run ", suggest("source take-over"))
         raise CommandRejected(f"this cluster is a standby of {seen.source}, which it cannot fence", advice=advice)
+
+
+def _describe_unproved(target: Address) -> Message:
+    verify = suggest("replicas verify", target)
+    return Message(f"with failover off, Kingbus does not compare {target}: run ", verify, ", and compare the settings")
 
 
 def _without_durations(problems: Sequence[Text]) -> list[str]:

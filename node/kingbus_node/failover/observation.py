@@ -305,7 +305,7 @@ class Observation:
             obstacles += why_behaves_otherwise(
                 source, poll.behaviour, poll.refusals, accepted, excuses_unknown=is_excused
             )
-        elif doubt is None and not (is_excused or status.unfinished):
+        elif doubt is None and self.is_managed and not (is_excused or status.unfinished):
             whose = "the source's" if source is None else "its"
             doubt = f"may behave otherwise than the source, because the leader has not read {whose} settings yet"
         return Verdict(doubt, [*filter(None, obstacles)])
@@ -317,7 +317,8 @@ class Observation:
 
     def _why_rows_unproved(self, endpoint: Address, status: PolledServer) -> Text | None:
         doubt = self.why_doubted(endpoint, status)
-        if doubt or status.marks or status.unfinished:  # their remedies end in a comparison
+        # The remedies of a mark end in a comparison. Without failover, Kingbus keeps no proofs and promotes no server.
+        if doubt or status.marks or status.unfinished or not self.is_managed:
             return doubt
         return why_uncompared(self.state, endpoint, status.identity.key, self.attempt(endpoint))
 
