@@ -218,11 +218,14 @@ class _Reader:
             quote_name(column["COLUMN_NAME"])
             for column in columns
             if column["COLUMN_DEFAULT"] not in ("", "NULL")
+            and column["DATA_TYPE"] != "bit"
             and not re.search(r"\(|current_timestamp", column["COLUMN_DEFAULT"], re.IGNORECASE)
         ]
         if constant:
             self._probe(key, constant, ["DEFAULT"])
         for column in columns:
+            if column["DATA_TYPE"] == "bit":  # CREATE TABLE ... SELECT drops its default on MySQL 9.7
+                self._add(key, Aspect.DEFINITION, {column["COLUMN_NAME"]: column["COLUMN_DEFAULT"].encode()})
             if column["DATA_TYPE"] in ("enum", "set"):
                 numbers = [number + 1 if column["DATA_TYPE"] == "enum" else 1 << number for number in range(8)]
                 self._probe(key, [quote_name(column["COLUMN_NAME"])], numbers)
