@@ -204,11 +204,12 @@ def test_spare_of_a_release_is_reused_unless_somebody_has_added_a_table(site, re
 def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     server = pool.server(site.release, {**site.options, "server-id": 70, "max-allowed-packet": "16M"})
     kill_released(release, server, pattern, site.arguments(server, *site.dumping()))
+    options = *site.dumping(), "--accept-difference=max_allowed_packet"
     if pattern == REPLICATING:
         with no_second_load(replica):
-            site.add(server, *site.dumping())
+            site.add(server, *options)
     else:
-        site.add(server, *site.dumping())
+        site.add(server, *options)
 
     site.source.sql("CALL shop.buy()")
     wait_until(lambda: table_sums(server) == table_sums(site.source), TIMEOUT, "the replica to follow", interval=0.1)

@@ -106,6 +106,16 @@ def test_changed_settings_are_carried(stock, release):
     assert server.value("SELECT @@GLOBAL.init_connect") == "SET @a = 'é\\'"
 
 
+@pytest.mark.parametrize("release", DEFAULTS)
+def test_global_limits_on_results_cut_nothing(stock, release):
+    server = stock(release)
+    original = read(server)
+    server.sql("SET GLOBAL sql_select_limit = 1, GLOBAL max_join_size = 10")
+    with closing(Login("root").connect(Address("127.0.0.1", server.port))) as connection:
+        connection.query("SET SESSION sql_select_limit = DEFAULT, sql_big_selects = 0")  # as in the leader's session
+        assert read_behaviour(connection).settings.keys() == original.settings.keys()
+
+
 @pytest.mark.parametrize("own", ["", "SET @a = 1"])
 def test_carried_init_connect_stays_behind_the_fence(stock, own):
     server = stock("mariadb-10.11")

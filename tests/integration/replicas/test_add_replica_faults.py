@@ -28,7 +28,7 @@ def shop(request: pytest.FixtureRequest, module_pool: Pool) -> Shop:
 @pytest.mark.parametrize("shop", BOTH, indirect=True)
 def test_run_continues_after_a_kill_between_any_statements(shop: Shop, pool: Pool) -> None:
     server = pool.server(shop.release, {"server-id": 70, "max-allowed-packet": "16M"})
-    assert add_with_kills(shop, server, *shop.dumping()) > 5
+    assert add_with_kills(shop, server, *shop.dumping(), "--accept-difference=max_allowed_packet") > 5
     shop.assert_replica(server)
     assert server.value("SELECT @@GLOBAL.max_allowed_packet") == 16 << 20
 

@@ -36,6 +36,8 @@ def read_behaviour(server: Queries) -> Behaviour:
 
     It needs SELECT on mysql.*. The tables that the account may not read are listed in the result.
     """
+    # The server's own defaults could cut the results, or leave a transaction open that locks the system tables.
+    server.query(f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, autocommit = 1")
     server = prefetch(server, _read_settings, _read_offsets, _read_plugins, _read_reference_systems)
     settings, offsets, plugins = _read_settings(server), _read_offsets(server), _read_plugins(server)
     objects = plugins | _read_reference_systems(server)
@@ -75,7 +77,7 @@ def _read_settings(server: Queries) -> dict[str, str]:
 def _read_offsets(server: Queries) -> dict[str, str]:
     def minutes(zone: str) -> str:
         days = (f"TIMESTAMPDIFF(MINUTE, '{day}', CONVERT_TZ('{day}', '+00:00', {zone}))" for day in _DAYS)
-        return _brief_select(server.dialect, ", ".join(days))
+        return server.dialect.brief_select(", ".join(days))
 
     own, system = server.query_all(minutes("@@GLOBAL.time_zone"), minutes("'SYSTEM'"))
     return {"time_zone": _as_offsets(own[0]), "system_time_zone": _as_offsets(system[0])}
@@ -112,17 +114,17 @@ def _read_reference_systems(server: Queries) -> dict[str, str]:
         "SRS_ID, SRS_NAME, DEFINITION FROM information_schema.ST_SPATIAL_REFERENCE_SYSTEMS "
         "WHERE SRS_ID > 32767 OR (SRS_ID > 0 AND (ORGANIZATION IS NULL OR ORGANIZATION <> 'EPSG'))"
     )
-    rows = server.query(_brief_select(server.dialect, query))
+    rows = server.query(server.dialect.brief_select(query))
     return {Kind.REFERENCE_SYSTEM.key(str(number)): _digest(definition) for number, *definition in rows}
 
 
 def _table_queries(dialect: Dialect, authentication: Collection[str]) -> Iterator[tuple[str, str]]:
-    yield "mysql.func", _brief_select(dialect, "name, ret, dl, type FROM mysql.func")
+    yield "mysql.func", dialect.brief_select("name, ret, dl, type FROM mysql.func")
     # A digest of the password could be cracked.
-    yield "mysql.servers", _brief_select(dialect, "Server_name, Host, Db, Username, Port, Wrapper FROM mysql.servers")
+    yield "mysql.servers", dialect.brief_select("Server_name, Host, Db, Username, Port, Wrapper FROM mysql.servers")
     if dialect.has_data_dictionary:
-        yield "mysql.component", _brief_select(dialect, "component_urn FROM mysql.component")
-    yield ACCOUNTS_TABLE, _brief_select(dialect, _logins_query(dialect, authentication))
+        yield "mysql.component", dialect.brief_select("component_urn FROM mysql.component")
+    yield ACCOUNTS_TABLE, dialect.brief_select(_logins_query(dialect, authentication))
 
 
 def _logins_query(dialect: Dialect, authentication: Collection[str]) -> str:
@@ -159,11 +161,6 @@ def _rows_if_allowed(server: Queries, query: str) -> Sequence[Row] | None:
         if error.code in _UNREADABLE:
             return None
         raise
-
-
-def _brief_select(dialect: Dialect, rest: str) -> str:
-    """Return a SELECT that soon fails if its table is locked, and that the server's limits on results do not cut."""
-    return dialect.brief_select(f"{rest} LIMIT 100000")
 
 
 def _digest(definition: Sequence[str | None]) -> str:

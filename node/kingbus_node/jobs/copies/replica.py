@@ -90,6 +90,7 @@ from kingbus_node.jobs.copies.same_behaviour import SameBehaviour
 from kingbus_node.jobs.copies.source_setup import read_setup
 from kingbus_node.jobs.copies.sql_dump import PendingGtids
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
+from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -234,6 +235,7 @@ class NewReplica:
         cluster = self._cluster
         address = self._session.address
         metadata = cluster.state.metadata
+        setup: ServerSetup | None
         match plan:
             case StreamDump(donor=donor) | CloneServer(donor=donor):
                 is_source = read_identity(donor).key == cluster.source_identity.key

@@ -1,6 +1,6 @@
 """The steps that a fill has only in a standby cluster, whose source belongs to someone else."""
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
