@@ -15,6 +15,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job, comparison_privileges, missing_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.healing.comparison_calls import Compared, ComparisonRequests, ComparisonTask, NotCompared
@@ -24,6 +25,7 @@ from kingbus_node.jobs.copies.marking import remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.children import run_child
 from kingbus_node.util.control import ControlSocket
 from kingbus_node.util.job_process import CONFIRM_TIMEOUT, JobChild
@@ -39,6 +41,8 @@ def compare(task: ComparisonTask) -> Compared | NotCompared:
     source = Endpoint(admin, task.source)
     if task.external is not None:
         source = Endpoint(Login.of_node(task.external), task.source, is_external=True)
+    for endpoint in (task.server, *(() if source.is_external else (task.source,))):
+        _check_grants(admin, endpoint)
     with closing(DbaSession(admin, task.server, job=Job(0))) as session:
         _check_server(session, task.identity)
         marks = read_marks(session)
@@ -46,7 +50,7 @@ def compare(task: ComparisonTask) -> Compared | NotCompared:
             advice = marks[0].remedy(task.server)
             raise OperationError("the nodes' admin account may not remove its mark", Reason.PRIVILEGES, advice=advice)
         with closing(DbaSession(source.login, task.source, job=Job(0))) as other:
-            _check_server(other, task.source_identity, is_external=source.is_external)
+            _check_server(other, task.source_identity)
         verdict, is_whole = _compare(replica, source, task.tables, session)
         verdict = verdict.without(task.admin.failover.accept_differences)
         if verdict.outcome is Outcome.INCOMPLETE:
@@ -60,14 +64,21 @@ def compare(task: ComparisonTask) -> Compared | NotCompared:
         return Compared("", is_whole, uncopied_accounts(session) if source.is_external and is_whole else None)
 
 
-def _check_server(session: DbaSession, identity: str, *, is_external: bool = False) -> None:
-    """Refuse another server than the one that the leader has seen, and an admin account that may not read it all."""
+def _check_server(session: DbaSession, identity: str) -> None:
+    """Refuse another server than the one that the leader has seen."""
     if read_identity(session).key != identity:
         raise OperationError(f"another server answers at {session.address} now", Reason.BUSY)
-    if not is_external and (missing := session.grants.missing(comparison_privileges(session.dialect))):
-        grant = f"SET sql_log_bin = 0; {session.grants.statement(missing)}"
+
+
+def _check_grants(admin: Login, address: Address) -> None:
+    """Refuse an admin account that may not read everything. A `DbaSession` would give advice for a DBA's account."""
+    with closing(admin.connect(address)) as server:
+        grants = read_grants(server)
+        missing = grants.missing(comparison_privileges(server.dialect))
+    if missing:
+        grant = f"SET sql_log_bin = 0; {grants.statement(missing)}"
         raise OperationError(
-            f"the nodes' admin account lacks {', '.join(missing)} on {session.address}",
+            f"the nodes' admin account lacks {', '.join(missing)} on {address}",
             Reason.PRIVILEGES,
             advice=Message("Run ", suggest("source restore-accounts"), f", or on each server: {grant}"),
         )
