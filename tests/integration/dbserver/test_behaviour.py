@@ -53,6 +53,7 @@ def carry(source, server):
     return [one.name for one in settable]
 
 
+@pytest.mark.long(but="*[48]")
 @pytest.mark.parametrize("release", RELEASES)
 def test_server_takes_each_variable_that_counts_as_settable(stock, release):
     server = stock(release)
@@ -75,8 +76,8 @@ def test_server_takes_each_variable_that_counts_as_settable(stock, release):
 @pytest.mark.parametrize(
     ("old", "new", "decisions"),
     [
-        ("mysql-5.7", "mysql-8.0", []),
-        ("mysql-5.7", "mysql-8.4", ["mysql_native_password"]),
+        pytest.param("mysql-5.7", "mysql-8.0", [], marks=pytest.mark.long),
+        pytest.param("mysql-5.7", "mysql-8.4", ["mysql_native_password"], marks=pytest.mark.long),
         ("mysql-8.0", "mysql-8.4", []),
         ("mysql-8.4", "mysql-9.7", []),
         ("mariadb-10.11", "mariadb-11.8", []),

@@ -54,7 +54,7 @@ def set_up_source(source, privileges=TO_DUMP):
 class Standby:
     """A standby whose empty servers have only the DBA's account, and the commands that fill and compare them."""
 
-    def __init__(self, pool, release, directory, section, *, servers=1, options=None, number=1):
+    def __init__(self, pool, release, directory, section, *, servers=1, options=None, number=1, accepted=()):
         own = [
             pool.server(release, {**START_FENCED[RELEASES[release].flavor], **(options or {})}) for _ in range(servers)
         ]
@@ -64,6 +64,7 @@ class Standby:
             server.sql(UNLOGGED, create, f"GRANT ALL ON *.* TO {account} WITH GRANT OPTION")
         settings = failover_settings(directory, own, [server.port for server in own], "manual")
         settings |= {"server_id": 900_000 + 100 * number, "standby": section, "get_public_key": True}
+        settings["failover"]["accept_differences"] = list(accepted)
         cluster = pool.cluster(own[0], 1, {"source": settings, "serve": {"server_id": 900_001 + 100 * number}})
         self.site, self.servers, self.directory = Site(directory, own, cluster, settings), own, directory
         files = {"username": DBA, "password": DBA_PASSWORD, "replica": REPLICATION_PASSWORD}
@@ -146,16 +147,15 @@ def test_fill_adds_the_accounts_of_the_source_and_keeps_its_own(pool, tmp_path, 
     if is_mysql:
         source.sql("CREATE USER legacy IDENTIFIED WITH mysql_native_password BY 'old'")
         source.sql("GRANT SET_USER_ID ON *.* TO app", "SET GLOBAL log_bin_trust_function_creators = ON")
+    source.sql("CREATE SERVER branch FOREIGN DATA WRAPPER mysql OPTIONS (HOST 'b', PASSWORD 'it''s')")
+    source.sql("SET GLOBAL time_zone = '+02:00'")
     before = executed_gtids(source), source.sql("SHOW PLUGINS")
-    standby = Standby.of(source.port, pool, new, tmp_path)
+    standby = Standby.of(source.port, pool, new, tmp_path, accepted=["mysql_native_password"])
     (server,) = standby.servers
 
-    if is_mysql:
-        refusal = standby.auto_fill(server)
-        assert "legacy@% could not log in" in f"{refusal.exception}{refusal.output}"
-        assert not server.sql("SHOW DATABASES LIKE 'shop'")
-    assert "all are equal" in succeeded(standby.add(server, "--accept-difference=mysql_native_password"))
+    assert "all are equal" in succeeded(standby.auto_fill(server))
 
+    assert server.sql("SELECT Password, @@time_zone FROM mysql.servers") == [("it's", "+02:00")]
     assert (executed_gtids(source), source.sql("SHOW PLUGINS")) == before
     uncopied = standby.uncopied()
     assert {f"{DBA}@%", f"{DBA}@127.0.0.%", f"{REPLICATION_USER}@%"} <= uncopied.keys()
@@ -193,6 +193,18 @@ def test_fill_adds_the_accounts_of_the_source_and_keeps_its_own(pool, tmp_path, 
     assert {user for user, port in logins if port == source.port} == {READER}
     server.sql(UNLOGGED, "/*!80000 SET GLOBAL super_read_only = OFF */", "DELETE FROM shop.sales LIMIT 1")
     assert standby.run("candidates", "verify").exit_code == 1
+
+
+@pytest.mark.long
+def test_account_that_could_not_log_in_stops_the_fill_before_the_copy(pool, tmp_path):
+    source = set_up_source(pool.server("mysql-8.0"))
+    source.sql("CREATE USER legacy IDENTIFIED WITH mysql_native_password BY 'old'")
+    standby = Standby.of(source.port, pool, "mysql-8.4", tmp_path)
+    (server,) = standby.servers
+    refusal = standby.auto_fill(server)
+    assert "legacy@% could not log in" in str(refusal.exception)
+    assert "my.cnf: mysql_native_password = ON" in str(refusal.exception)
+    assert not server.sql("SHOW DATABASES LIKE 'shop'")
 
 
 @pytest.mark.long
