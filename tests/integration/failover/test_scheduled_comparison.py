@@ -52,9 +52,7 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
     def back_up():
         return run(*KINGBUS, "backup", "create", *files, f"--admin=127.0.0.1:{node.admin_port}").stderr
 
-    assert f"Backing up the replica {stage.name(candidate)}." in back_up()
     candidate.sql("STOP REPLICA SQL_THREAD")
-    assert "it is not replicating from the cluster" in back_up()
     source.sql("INSERT INTO crm.t VALUES (1), (2)")
     assert verify("--timeout=100ms") == (3, "incomplete")
     candidate.sql("START REPLICA")
@@ -80,3 +78,7 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
     assert verify() == (1, "different")  # a mark that the account could not remove does not stop the comparison
     rejoin(stage, candidate, *stage.rebuild_options("dump"))
     stage.wait_protected()
+
+    assert f"Backing up the replica {stage.name(candidate)}." in back_up()
+    candidate.sql("STOP REPLICA SQL_THREAD")
+    assert "it is not replicating from the cluster" in back_up()
