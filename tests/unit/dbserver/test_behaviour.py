@@ -64,3 +64,17 @@ def test_skip_name_resolve_matters_only_to_accounts_with_host_names():
     assert not compare_behaviour(source, copy)
     (difference,) = compare_behaviour(replace(source, named_hosts="app@web1"), copy)
     assert "app@web1" in difference.describe()
+
+
+@pytest.mark.parametrize(
+    ("version", "newer", "name", "default", "other"),
+    [
+        ("5.7.44", "8.0.40", "old_passwords", "0", "2"),
+        ("10.11.9-MariaDB", "11.8.2-MariaDB", "alter_algorithm", "DEFAULT", "NOCOPY"),
+    ],
+)
+def test_old_variable_that_changes_answers_must_match(version, newer, name, default, other):
+    stock, changed = (Behaviour(version, {name: value}) for value in (default, other))
+    assert [one.is_settable for one in compare_behaviour(changed, stock)] == [True]
+    assert [one.is_settable for one in compare_behaviour(changed, Behaviour(newer))] == [False]
+    assert not compare_behaviour(stock, Behaviour(newer))

@@ -29,7 +29,7 @@ _TLS_AND_KEYS: Final = """
 """
 _SECRETS: Final = "*_password *_pwd *secret* *_token *_access_key"
 _LOGINS: Final = """
-    authentication_* default_authentication_plugin mysql_native_password_proxy_users old_passwords secure_auth pam_*
+    authentication_* default_authentication_plugin mysql_native_password_proxy_users secure_auth pam_*
     gssapi_*
 """
 """The comparison asks instead whether the existing accounts can log in."""
@@ -62,7 +62,7 @@ _TUNING: Final = """
     concurrent_insert flush flush_time skip_external_locking deadlock_* optimizer_* join_* analyze_* histogram_*
     use_stat_tables eq_range_index_dive_limit expensive_subquery_limit in_predicate_conversion_threshold
     max_length_for_sort_data max_rowid_filter_size max_seeks_for_key max_write_lock_count multi_range_count
-    select_into_disk_* *secondary_engine_* column_compression_* alter_algorithm old_alter_table avoid_temporal_upgrade
+    select_into_disk_* *secondary_engine_* column_compression_* old_alter_table avoid_temporal_upgrade
     show_old_temporals ignore_builtin_innodb new_mode
     innodb_adaptive_* innodb_alter_copy_bulk innodb_api_* innodb_autoextend_increment innodb_autoinc_lock_mode
     innodb_buf* innodb_change_buffer* innodb_checksum* innodb_*concurrency* innodb_compression_* innodb_data_file_*
@@ -101,6 +101,7 @@ IMPLIED: Final = {
     "innodb_locks_unsafe_for_binlog": "OFF",
     "new": "OFF",
     "old": "OFF",
+    "old_passwords": "0",
     "show_compatibility_56": "OFF",
     # MySQL 8.0
     "activate_all_roles_on_login": "OFF",
@@ -126,6 +127,7 @@ IMPLIED: Final = {
     "activate_mandatory_roles": "OFF",
     "enable_cascade_triggers": "OFF",
     # MariaDB
+    "alter_algorithm": "DEFAULT",
     "block_encryption_mode": "aes-128-ecb",
     "character_set_collations": "",
     "innodb_snapshot_isolation": "OFF",
