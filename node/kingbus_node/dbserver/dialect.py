@@ -21,6 +21,9 @@ _VERSION: Final = re.compile(r"\d+(?:\.\d+)*")
 _OLD_WORDS: Final = {"source": "master", "replica": "slave"}
 _NEW_WORDS: Final = {old: new for new, old in _OLD_WORDS.items()}
 
+PLAIN_SESSION: Final = f"SET SESSION autocommit = 1, sql_mode = '', sql_select_limit = {2**64 - 1}, sql_big_selects = 1"
+"""Overrides the defaults that are meant for applications, and would cut or change the answers to Kingbus's queries."""
+
 
 def quote(value: str) -> str:
     """Return a string literal, for a session without NO_BACKSLASH_ESCAPES."""

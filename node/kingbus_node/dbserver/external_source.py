@@ -14,7 +14,7 @@ from kingbus_node.binlog.walk import LoggedEvent, walk_events
 from kingbus_node.dbserver.behaviour.read import read_behaviour
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import short_dump
-from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.dbserver.dialect import PLAIN_SESSION, Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.channels import read_running_sources
@@ -63,6 +63,7 @@ def read_external(server: Queries) -> External:
     if chain := read_variable(server, "kingbus_clusters"):
         role = ClusterRole.parse(read_variable(server, ROLE_VARIABLE))
         return ExternalCluster(identity, read_gtids(server), role, tuple(chain.split(",")))
+    server.query(PLAIN_SESSION)
     variables = read_variables(server, ("read_only", "super_read_only", "event_scheduler"))
     group = read_group(server)
     is_replica = bool(read_running_sources(server)) or (group is not None and group.is_online)

@@ -168,6 +168,11 @@ def _nothing(_server):
 # Changes
 
 
+@_handles(r"SET SESSION autocommit = 1, sql_mode = ''")
+def _set_up_session(_server):
+    return []
+
+
 @_handles(r"SET SESSION sql_mode = IF\(UNIX_TIMESTAMP\(NOW\(6\)\) < ([\d.]+)")
 def _check_deadline(server, deadline):
     if server.scheduler.unix_time >= float(deadline):

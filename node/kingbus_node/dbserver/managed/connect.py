@@ -5,6 +5,7 @@ from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import OnConnect, ServerConnection, read_user
+from kingbus_node.dbserver.dialect import PLAIN_SESSION
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.executor import Executor, RealExecutor
 from kingbus_node.dbserver.facts.group import read_group
@@ -79,9 +80,8 @@ def _log_in(
 
 
 def _set_up_session(server: Queries) -> None:
-    """Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax."""
     server.query(
-        f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
+        f"{PLAIN_SESSION}, {server.dialect.time_limit_variable} = 0, lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
         f"wait_timeout = {_IDLE_TIMEOUT}"
     )
 
