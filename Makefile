@@ -199,6 +199,10 @@ restarts: venv servers ## restart the source under load without a drain; no rest
 switches: venv servers ## restart, switch and fail over the source under real CDC clients and a model reader (needs go, mvn and npm; ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.switches $(ARGS)
 
+.PHONY: settings
+settings: venv servers ## give the source random settings, and compare an application's answers after each kind of takeover (ARGS="--release mariadb-10.11")
+	$(STRESS) -m stress.settings $(ARGS)
+
 .PHONY: archives
 archives: venv servers ## make uploads to an S3 server fail, and kill leaders meanwhile (ARGS="--rounds 30 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.archive_uploads $(ARGS)

@@ -36,14 +36,15 @@ class Rounds[D: Drawn](Protocol):
 
 class SeededRun[D: Drawn](ABC):
     """`only` has texts, separated by commas, that a draw's description must all contain. `options` are the other
-    options of ``make failover`` that select this run.
+    options of ``make TARGET`` that select this run.
     """
 
-    def __init__(self, release: str, log: Report, only: str, options: str = "") -> None:
+    def __init__(self, release: str, log: Report, only: str, options: str = "", *, target: str = "failover") -> None:
         self._release = release
         self._log = log
         self._only = only
         self._options = options
+        self._target = target
         self.passed: list[D] = []
         self.failed: list[str] = []
         self.left_out: Counter[str] = Counter()
@@ -92,7 +93,7 @@ class SeededRun[D: Drawn](ABC):
         """Run rounds on a new cluster, until one fails."""
         drawn, diary, passed_before = first, [], len(self.passed)
         # The clients end last, because they may hang until their servers are gone.
-        with ExitStack() as clients, temporary_pool("failover", lean=True) as pool, ExitStack() as proxies:
+        with ExitStack() as clients, temporary_pool(self._target, lean=True) as pool, ExitStack() as proxies:
             try:
                 rounds = self._start(pool, first, proxies, clients)
                 diary = rounds.dba.diary
@@ -113,7 +114,7 @@ class SeededRun[D: Drawn](ABC):
     def _command(self, first: D, rounds: int) -> str:
         only = f" --only {shlex.quote(self._only)}" if self._only else ""
         options = f"{self._options} --release {self._release} --seed {first.seed} --rounds {rounds}{only}"
-        return f'make failover ARGS="{options.strip()}"'
+        return f'make {self._target} ARGS="{options.strip()}"'
 
 
 def describe_counts(counter: Counter[str]) -> str:
