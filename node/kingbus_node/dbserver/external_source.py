@@ -59,11 +59,11 @@ External = ExternalServer | ExternalCluster
 
 
 def read_external(server: Queries) -> External:
-    identity = read_identity(server)
     if chain := read_variable(server, "kingbus_clusters"):
         role = ClusterRole.parse(read_variable(server, ROLE_VARIABLE))
-        return ExternalCluster(identity, read_gtids(server), role, tuple(chain.split(",")))
+        return ExternalCluster(read_identity(server), read_gtids(server), role, tuple(chain.split(",")))
     server.query(PLAIN_SESSION)
+    identity = read_identity(server)
     variables = read_variables(server, ("read_only", "super_read_only", "event_scheduler"))
     group = read_group(server)
     is_replica = bool(read_running_sources(server)) or (group is not None and group.is_online)
