@@ -47,7 +47,9 @@ def due_comparisons(seen: Observation, now: float) -> list[DueComparison]:
 
 def due_comparison(seen: Observation, endpoint: Address, now: float) -> DueComparison | None:
     status = seen.status(endpoint)
-    if status is None or not may_compare(seen, endpoint) or not _is_settled(seen, endpoint, status):
+    if status is None or not (
+        _has_source(seen) and may_compare(seen, endpoint) and _is_settled(seen, endpoint, status)
+    ):
         return None
     metadata = seen.metadata
     identity = status.identity.key
@@ -75,17 +77,26 @@ def is_different(seen: Observation, status: PolledServer) -> bool:
 
 
 def may_compare(seen: Observation, endpoint: Address) -> bool:
-    """Return whether a comparison may go on. It takes locks on both servers, so it gives way to any change of them."""
+    """Return whether a comparison may go on. It takes locks on both servers, so it gives way to any change of them.
+    It can take hours, so it outlasts a failed poll.
+    """
     metadata = seen.metadata
     if not seen.is_managed or metadata.promotion is not None or metadata.awaits_source or metadata.by_position:
         return False
-    status = seen.poll(endpoint).current
-    if endpoint == seen.source or status is None or status.is_drained:
+    status = seen.poll(endpoint).status
+    if endpoint == seen.source or status is None or status.is_drained or status.unfinished or status.is_held:
         return False
     if seen.is_standby:
-        return isinstance(seen.external.found, ExternalServer)  # another cluster has no tables
-    source = seen.poll(seen.source).current
+        return True
+    source = seen.poll(seen.source).status
     return source is not None and not (source.is_drained or seen.why_not_source() or seen.why_source_doubted())
+
+
+def _has_source(seen: Observation) -> bool:
+    """Return whether the source answers, and has tables, which another cluster has not."""
+    if seen.is_standby:
+        return isinstance(seen.external.found, ExternalServer)
+    return seen.poll(seen.source).current is not None
 
 
 def _is_settled(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
@@ -93,7 +104,7 @@ def _is_settled(seen: Observation, endpoint: Address, status: PolledServer) -> b
     upstream = status.upstream
     if upstream is None or upstream.receiver is not Receiver.CONNECTED or not seen.replicates_here(status):
         return False
-    if status.unfinished or status.is_held or seen.poll(endpoint).is_behind or seen.errant_gtids(status):
+    if seen.poll(endpoint).is_behind or seen.errant_gtids(status):
         return False
     return not (seen.why_filtered(endpoint, status) or seen.sign_of_drift(endpoint, status))
 

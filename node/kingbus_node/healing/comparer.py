@@ -133,10 +133,8 @@ class ComparisonProcess(JobRunner):
         if not self._is_cancelled and runtime.monotonic() >= self._check_at:
             self._check_at = runtime.monotonic() + _CHECK_INTERVAL
             seen = self._topology.observe()
-            status = seen.poll(self._due.server).current
             has_new_source = seen.metadata.promotion_count != self._seen.metadata.promotion_count
-            is_taken = status is not None and (status.unfinished or status.is_held)  # by a command that changes it
-            if has_new_source or is_taken or not may_compare(seen, self._due.server) or self._must_yield(seen):
+            if has_new_source or not may_compare(seen, self._due.server) or self._must_yield(seen):
                 self._is_cancelled = True
         return self._is_cancelled
 

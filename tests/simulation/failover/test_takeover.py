@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 from support.errors import refused
 
+from kingbus_node.failover.behaviour_watch import READ_INTERVAL
 from kingbus_node.failover.steps import Stage
 from kingbus_node.store.cluster_role import Role
 from kingbus_node.store.metadata import Metadata, Promotion
@@ -180,11 +181,14 @@ def test_source_that_is_lost_during_the_takeover_needs_accept_loss(world):
 def test_dry_run_names_the_obstacles_and_changes_nothing(world):
     assert "super_read_only" in text_of(world.take_over(dry_run=True).obstacles)
     world.external.set_read_only(for_administrators=False)
-    world.external.variables["sql_mode"] = "ANSI"
-    world.db1.variables["sql_mode"] = ""
+    world.external.settings["innodb_ft_min_token_size"] = "2"
+    world.db1.settings["innodb_ft_min_token_size"] = "3"
+    assert "innodb_ft_min_token_size" in text_of(world.take_over(dry_run=True).obstacles)
+    world.db1.settings["innodb_ft_min_token_size"] = "2"
+    world.sleep(READ_INTERVAL + 2)
     result = world.take_over(dry_run=True)
     assert not result.obstacles
-    assert ["administrators" in str(result.warnings[0]), "sql_mode" in str(result.warnings[1])] == [True, True]
+    assert "administrators" in text_of(result.warnings)
 
     lose(world)
     assert "--accept-loss" in text_of(world.take_over(dry_run=True).obstacles)

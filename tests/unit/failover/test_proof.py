@@ -7,7 +7,7 @@ import pytest
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.cluster.filtered_replicas import Doubt, with_doubt
 from kingbus_node.failover.behaviour_watch import BehaviourPoll
-from kingbus_node.failover.comparison_decisions import Need, after_failure, due_comparison
+from kingbus_node.failover.comparison_decisions import Need, after_failure, due_comparison, may_compare
 from kingbus_node.failover.doubts import valid_proofs
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.proof import ComparisonAttempt
@@ -105,6 +105,11 @@ def test_doubt_ends_a_proof():
 @pytest.mark.parametrize("changes", [{"is_held": True}, {"ignores_errors": True}, {"upstream": None}, {"count": 11}])
 def test_server_that_is_being_changed_or_drifts_is_not_compared(changes):
     assert due_comparison(seen_with(None, candidate=replica_status(**changes)), DB2, 1000) is None
+
+
+def test_comparison_outlasts_a_failed_poll_but_does_not_begin_after_one():
+    seen = seen_with(None).with_poll(DB1, LastPoll(source_status(), error="timed out"))
+    assert (may_compare(seen, DB2), due_comparison(seen, DB2, 1000)) == (True, None)
 
 
 def test_unknown_behaviour_of_the_source_is_no_proof():
