@@ -171,7 +171,7 @@ def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> Me
 def rebuild_command(endpoint: Address, state: LogState) -> Suggestion:
     if _follows_cluster(state):
         return suggest("source rejoin", endpoint, "--rebuild", "--from", "HOST:PORT", "--source-defaults-file", "FILE")
-    return suggest("source rejoin", endpoint, "--rebuild", *_from_source(state))
+    return suggest("source rejoin", endpoint, "--rebuild", "--from", _donor(state))
 
 
 def against_options(state: LogState) -> Sequence[str]:
@@ -192,13 +192,15 @@ def mark_remedy(endpoint: Address, mark: Mark, state: LogState) -> Message:
     return Message(verb, verify, ". ", OTHER_CLUSTERS_SOURCE.removesuffix("."))
 
 
-def _from_source(state: LogState) -> Sequence[str]:
-    """Return the option with which a suggested command copies the source, because there may be no backup."""
+def _donor(state: LogState) -> str:
+    """Return the server from which a suggested command copies the data, because there may be no backup. The log does
+    not name the servers of another cluster.
+    """
     metadata = state.metadata
     if not metadata.settings.standby and (known := metadata.known_sources.get(str(metadata.source.server_id))):
-        return "--from", known.address
+        return known.address
     endpoints = metadata.settings.configured.get("endpoints")
-    return ("--from", str(endpoints[0])) if isinstance(endpoints, list) and not _follows_cluster(state) else ()
+    return str(endpoints[0]) if isinstance(endpoints, list) and not _follows_cluster(state) else "HOST:PORT"
 
 
 def _with_advice(endpoint: Address, problem: Text) -> Text:
@@ -228,7 +230,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
         return Message(
             "may lack the source's data: it is not a replica, and neither it nor the source has GTIDs to compare "
             "yet. If it is empty, fill it with ",
-            suggest("replicas add", endpoint, *_from_source(state)),
+            suggest("replicas add", endpoint, "--from", _donor(state)),
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"

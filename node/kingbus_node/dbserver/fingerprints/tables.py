@@ -177,7 +177,7 @@ class Table:
     def read_buckets(self, server: Queries) -> dict[int, RowSum]:
         """Like `read_sum`, for all rows in buckets by their checksums. Only for a table that `has_buckets`."""
         found = server.query(
-            f"SELECT {self._row_checksum} % {_BUCKETS} AS `kingbus bucket`, {self._sum} FROM {self._source} GROUP BY 1"
+            f"SELECT {self._row_checksum} % {_BUCKETS} AS kingbus_bucket, {self._sum} FROM {self._source} GROUP BY 1"
         )
         return {int(bucket or 0): RowSum(int(rows or 0), int(checksum or 0)) for bucket, rows, checksum in found}
 
