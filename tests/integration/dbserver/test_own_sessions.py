@@ -9,6 +9,8 @@ from kingbus_node.dbserver.behaviour.compare import compare_behaviour
 from kingbus_node.dbserver.behaviour.read import read_behaviour
 from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.external_source import read_external, read_external_behaviour
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.util.addresses import Address
@@ -24,8 +26,8 @@ def test_every_session_reads_all_settings_under_limits_and_modes(pool, release, 
     settings = SourceSettings(endpoints=(endpoint,), user="root")
 
     def read_as_dba():
-        with closing(Login("root").connect(endpoint)) as connection:
-            return read_behaviour(connection)
+        with closing(DbaSession(Login("root"), endpoint, job=Job.INSPECT)) as session:
+            return read_behaviour(session)
 
     before = read_as_dba()
     changes = {"autocommit": 0, "max_join_size": 1, "sql_mode": f"'{mode}'", "sql_select_limit": 1}

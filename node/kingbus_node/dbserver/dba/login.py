@@ -29,7 +29,6 @@ from kingbus_node.dbserver.dba.option_file import (
     OptionFile,
     format_client_options,
 )
-from kingbus_node.dbserver.dialect import PLAIN_SESSION
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address, PinnedAddress
@@ -177,7 +176,10 @@ class Login:
         routed = self.route(address)
         connection = self._log_in(routed, on_kubernetes=routed != address or ON_KUBERNETES.get())
         try:
-            connection.query(f"{PLAIN_SESSION}, {connection.dialect.time_limit_variable} = 0")
+            connection.query(
+                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
+                f"{connection.dialect.time_limit_variable} = 0"
+            )
             if self.tag:
                 connection.query(tag_sql(self.tag))
         except BaseException:
