@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus_node.dbserver.behaviour.carry import carry_statement
 from kingbus_node.dbserver.behaviour.compare import Difference, compare_behaviour
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
@@ -34,7 +34,8 @@ class BehaviourPoll:
 
 def poll_behaviour(server: ManagedServer, boot: int) -> BehaviourPoll:
     behaviour = server.behaviour()
-    return BehaviourPoll(behaviour, boot, server.volatile_variables().intersection(behaviour.settings))
+    changed = server.volatile_variables() - {"init_connect"}  # the fence changes that
+    return BehaviourPoll(behaviour, boot, changed.intersection(behaviour.settings))
 
 
 def settable_differences(source: Behaviour | None, poll: BehaviourPoll, accepted: Collection[str]) -> list[Difference]:
@@ -51,7 +52,7 @@ def carry(
     for one in differences:
         try:
             server.execute(deadline, carry_statement(server.dialect, one.name, one.value))
-        except QueryError as error:
+        except (QueryError, Refused) as error:  # the latter if the variable needs a further privilege
             refusals[one.name] = str(error)
         else:
             logger.warning(

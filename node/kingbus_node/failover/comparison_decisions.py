@@ -55,7 +55,10 @@ def due_comparison(seen: Observation, endpoint: Address, now: float) -> DueCompa
     identity = status.identity.key
     interval = seen.config.source.failover.compare_every
     proof = find_proof(metadata, endpoint, identity)
-    if is_different(seen, status):  # that is known, unless a person has repaired it
+    if is_different(seen, status):  # that is known, unless a person has repaired or accepted it
+        names = metadata.differences.get(str(endpoint))
+        if names and {*names} <= {*seen.config.source.failover.accept_differences}:
+            return DueComparison(endpoint, identity, Need.NO_PROOF)
         last = metadata.comparisons.get(str(endpoint))
         return DueComparison(endpoint, identity, Need.SCHEDULE) if last and now >= last.time + interval else None
     if find_doubt(metadata, identity) or status.marks:

@@ -113,10 +113,12 @@ class DoubtRecorder:
         clears_mark: bool,
         uncopied_accounts: Sequence[str] | None = None,
         altered: int | None = None,
+        differences: Sequence[str] = (),
     ) -> None:
         """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected.
 
-        `altered`: the `AlteredTables.count` at that time, if the caller knows it.
+        `altered`: the `AlteredTables.count` at that time, if the caller knows it. `differences`: likewise, the names
+        of some objects that differ.
         """
         started = runtime.monotonic() - seconds
         count, counted_at = self._altered
@@ -139,6 +141,8 @@ class DoubtRecorder:
             changes: Changes = {}
             if is_candidate:
                 changes |= Metadata.comparisons.to({**old.comparisons, str(endpoint): LastComparison(identity, now)})
+                named = {**old.differences, str(endpoint): differences}
+                changes |= Metadata.differences.to({server: names for server, names in named.items() if names})
             if is_candidate and equal:
                 changes |= _with_proof(seen, old, str(endpoint), Proof(identity, Basis.COMPARISON, now, covered))
             if uncopied_accounts is not None and old.settings.standby:

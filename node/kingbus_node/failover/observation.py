@@ -331,6 +331,9 @@ class Observation:
             return self._why_unrewound(endpoint, status)
         if self.why_source_doubted():  # each remedy relies on the source's rows
             return doubt.reason
+        if doubt is Doubt.DIFFERS and (names := self.metadata.differences.get(str(endpoint))):
+            accept = ". If that is deliberate, add the name to source.failover.accept_differences"
+            return Message(f"{doubt.reason} in {', '.join(names)}. ", doubt.advice(endpoint, self.source), accept)
         return doubt.describe(endpoint, self.source)
 
     def _why_unrewound(self, endpoint: Address, status: PolledServer) -> Text | None:

@@ -54,6 +54,7 @@ from kingbus_node.failover.state import read_fallback
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
@@ -152,6 +153,11 @@ def warnings(seen: Observation) -> Iterator[Text]:
             yield Message(f"{endpoint} ", describe_cascade_risk(endpoint))
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
+    if names := seen.metadata.volatile_settings:
+        yield (
+            f"{seen.source} has the former source's {list_some(names)}. The leader sets them again after a restart, "
+            "whatever my.cnf says. To change one, run SET GLOBAL there too"
+        )
     if text := _describe_suspended_short_waits(seen):
         yield text
     if seen.config.source.failover.mode == "automatic" and only_by_name(seen, seen.promotable()):

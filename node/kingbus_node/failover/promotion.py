@@ -27,7 +27,12 @@ from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
-from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour, restore_settings
+from kingbus_node.failover.same_behaviour import (
+    check_behaviour,
+    lacks_settings,
+    record_source_behaviour,
+    restore_settings,
+)
 from kingbus_node.failover.state import closing_route, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
@@ -202,6 +207,8 @@ class PromotionRunner:
                 check_behaviour(self._topology, target, server)
             else:
                 progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
+                if not progress.is_switchover and lacks_settings(self._topology.observe(), target):
+                    check_behaviour(self._topology, target, server)  # now, while a refusal still changes nothing
             with self._switcher.paused(leader_term):
                 with progress.step(Stage.APPLY, target):
                     failed = source if progress.read_only_at is None else None

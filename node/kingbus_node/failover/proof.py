@@ -78,8 +78,8 @@ def why_behaves_otherwise(
     """Return the differences that the leader cannot end by itself. `refusals`: see `BehaviourPoll`."""
     differences = [one for one in compare_behaviour(source, copy, accepted) if not (excuses_unknown and one.is_unknown)]
     reasons: list[Text] = [
-        f"refuses the source's value of {one.name}: {refusals[one.name]}. Make the two equal, or add that name to "
-        "source.failover.accept_differences"
+        f"{one.describe()}. The leader could not set that: {refusals[one.name]}. If the difference is deliberate, add "
+        f"{one.name} to source.failover.accept_differences"
         for one in differences
         if one.name in refusals
     ]

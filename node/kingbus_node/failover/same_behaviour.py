@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.behaviour_watch import carry, carry_and_poll, poll_behaviour, settable_differences
+from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
@@ -28,6 +29,13 @@ def record_source_behaviour(topology: Topology, leader_term: LeaderTerm, source:
     if status is not None and status.access.mode is AccessMode.READ_WRITE and seen.is_acknowledging(seen.source):
         with suppress(QueryError):  # a lock on a system table must not keep a source from being replaced
             topology.record(leader_term, Metadata.behaviour.to(source.behaviour()))
+
+
+def lacks_settings(seen: Observation, target: Address) -> bool:
+    """Return whether the last poll of a candidate shows other values than the source's, which may yet be set."""
+    poll = seen.poll(target).behaviour
+    accepted = seen.config.source.failover.accept_differences
+    return poll is not None and bool(settable_differences(seen.metadata.behaviour, poll, accepted))
 
 
 def check_behaviour(topology: Topology, target: Address, server: ManagedServer, *, dry_run: bool = False) -> None:

@@ -85,13 +85,14 @@ class Comparer:
                     clears_mark=True,
                     uncopied_accounts=result.uncopied_accounts,
                     altered=altered,
+                    differences=result.differences,
                 )
             else:
                 self._doubts.record_equal_tables(term, due.server, due.identity, altered)
         except CommandRejected as error:
             return NotCompared(Message(error))
         if result.differences:
-            logger.error("%s differs from the source: %s", due.server, result.differences)
+            logger.error("%s differs from the source: %s", due.server, ", ".join(result.differences))
         else:
             logger.info("%s equals the source; the comparison took %.1f s", due.server, seconds)
         return result

@@ -28,7 +28,7 @@ class ComparisonTask:
 class Compared:
     """The result of a comparison. Objects that the user has accepted by name are left out."""
 
-    differences: str  # the first few; empty if the servers are equal
+    differences: Sequence[str]  # the names of the first few objects; empty if the servers are equal
     is_whole: bool  # it has covered everything, and not only some tables
     uncopied_accounts: Sequence[str] | None = None  # in a standby
 

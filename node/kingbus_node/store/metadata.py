@@ -434,6 +434,7 @@ class Metadata(Mapping[str, Json]):
     # The settings that a MariaDB source has got from the last one, and would lose in a restart.
     volatile_settings: Key[Sequence[str]] = Key("volatile_settings", ())
     altered_tables: Key[AlteredTables] = Key("altered_tables", AlteredTables())
+    differences: Key[Mapping[str, Sequence[str]]] = Key("differences", {})  # the first few that the leader has found
     comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
     last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate

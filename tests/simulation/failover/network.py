@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from unit.failover.observations import ENFORCED, MYSQL
 
-from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Stopped, Unanswered
+from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Refused, Stopped, Unanswered
 from kingbus_node.dbserver.executor import RealExecutor
 from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.channels import read_channels
@@ -118,7 +118,7 @@ class Session(RealExecutor):
                     self.server.statements.append(statement)
                     self.server.on_statement(statement)
                     sql.execute(self.server, statement)
-            except QueryError as error:
+            except (QueryError, Refused) as error:
                 errors.append(error)
             answered.set()
 

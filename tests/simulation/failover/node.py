@@ -144,7 +144,8 @@ class Comparison(ComparisonProcess):
         except ServerError as error:
             self.finish(NotCompared(str(error)))
         else:
-            self.finish(Compared("" if is_equal else "shop.orders", is_whole=not task.tables))
+            differing = set() if is_equal else {"shop.orders"} - {*task.admin.failover.accept_differences}
+            self.finish(Compared(sorted(differing), is_whole=not task.tables))
 
 
 class Rewind(RewindProcess):

@@ -2,6 +2,7 @@
 
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.cluster.proofs import is_proved
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.failover.behaviour_watch import READ_INTERVAL
 from kingbus_node.healing.comparer import DOUBT_DELAY
 from kingbus_node.store.metadata import AlteredTable, AlteredTables, Basis, Metadata
@@ -28,7 +29,9 @@ def test_scheduled_comparison_finds_a_row_that_was_lost_without_a_sign(world):
     lose_a_row_unseen(world, world.db2)
     world.configure(compare_every=5)
     world.wait(lambda: find_doubt(world.metadata, world.db2.identity.key) is Doubt.DIFFERS)
-    assert "differs from the source" in world.refusal("source promote")
+    assert "differs from the source in shop.orders" in world.refusal("source promote")
+    world.configure(accept_differences=("shop.orders",), compare_every=3600)
+    world.wait(lambda: has_proof(world, world.db2))
 
 
 @simulated(BOTH)
@@ -122,6 +125,23 @@ def test_option_file_of_a_restarted_source_decides_about_its_own_settings(world)
     world.restart(world.db1)
     world.commit()
     world.wait(lambda: world.db2.settings["sql_mode"] == world.db1.settings["sql_mode"] == "ANSI_QUOTES")
+
+
+@simulated()
+def test_setting_that_needs_a_further_privilege_is_an_obstacle_also_in_a_failover(world):
+    def refuse(statement):
+        if "ANSI_QUOTES" in statement:
+            raise Refused("Access denied; you need the ROLE_ADMIN privilege", code=1227)
+
+    world.db2.on_statement = refuse
+    world.db1.settings["sql_mode"] = "ANSI_QUOTES"
+    world.wait(lambda: world.metadata.behaviour.settings["sql_mode"], READ_INTERVAL + 2)
+    world.wait(lambda: not world.db1.waiting)
+    world.crash(world.db1)
+    assert "ROLE_ADMIN" in world.refusal("source promote")
+    assert world.source is world.db1
+    world.sleep()
+    assert not world.controller.topology.observe().poll(world.db2.address).failed
 
 
 @simulated()

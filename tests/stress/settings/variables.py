@@ -30,6 +30,7 @@ _LOWEST = {
     "*connection_memory_limit": 1 << 26,
     "max_session_mem_used": 1 << 26,
     "sql_select_limit": 1,
+    "max_allowed_packet": 1 << 16,
 }
 """Below these, the answers would depend on the machine's load, or the test bed's own queries would fail."""
 _ENGINES = ("InnoDB", "MyISAM", "MEMORY", "Aria")

@@ -78,3 +78,10 @@ def test_old_variable_that_changes_answers_must_match(version, newer, name, defa
     assert [one.is_settable for one in compare_behaviour(changed, stock)] == [True]
     assert [one.is_settable for one in compare_behaviour(changed, Behaviour(newer))] == [False]
     assert not compare_behaviour(stock, Behaviour(newer))
+
+
+def test_built_in_stopwords_are_restored_by_removing_the_option():
+    source, copy = (Behaviour("8.4.2", {"ft_stopword_file": value}) for value in ("(built-in)", "/etc/words"))
+    (difference,) = compare_behaviour(source, copy)
+    assert (difference.is_settable, difference.option) == (False, "")
+    assert "without ft_stopword_file" in difference.describe()

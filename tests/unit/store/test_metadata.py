@@ -80,6 +80,7 @@ STORED: list[tuple[str, str, Json]] = [
     ),
     ("volatile_settings", "volatile_settings", ["time_zone"]),
     ("altered_tables", "altered_tables", {"count": 2, "tables": [[1, "", ""], [2, "shop", "orders"]]}),
+    ("differences", "differences", {B: ["shop.orders"]}),
     ("comparisons", "comparisons", {"db2:3306": ["server_id:2", 1000]}),
     ("last_account", "upstream", ["n1", 3306, "repl", True]),
     ("known_sources", "server_ids", {"1": ["uuid:a", A]}),

@@ -22,6 +22,7 @@ from kingbus_node.util.problems import Text
 SYSTEM_TABLES: Final = "system_tables"
 """The name of the difference that stands for all that could not be read."""
 
+_BUILT_IN: Final = "(built-in)"
 _FIRST: Final = ("character_set_collations", "default_collation_for_utf8mb4", "character_set_server")
 """Setting one of these changes collation_server."""
 _LAST: Final = ("validate_password.length", "validate_password_length", "simple_password_check_minimal_length")
@@ -106,6 +107,8 @@ def _setting(dialect: Dialect, name: str, value: str, own: str) -> Difference:
     if name in FIXED_AT_INITIALIZATION:
         remedy = f"initialize it again with this line in my.cnf: {option_line(name, value)}"
         return Difference(name, fact, value, own, remedy=remedy)
+    if value == _BUILT_IN:  # as an option, it would name a file that does not exist
+        return Difference(name, fact, value, own, remedy=f"restart it without {name} in my.cnf")
     is_settable = not needs_restart(dialect, name, own)
     return Difference(
         name,

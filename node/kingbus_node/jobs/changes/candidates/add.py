@@ -543,7 +543,7 @@ class _Addition:
             if own is not None and own.comparing and not own.comparison_error:  # it takes as long as the data needs
                 give_up_at = waited + _READY_TIMEOUT
             # No wait removes errant transactions, or a difference that the comparison has found.
-            has_failed = own is not None and (own.errant_gtids or own.differs)
+            has_failed = own is not None and (own.errant_gtids or (own.differs and not own.comparing))
             if has_failed or waited >= give_up_at:
                 problems = self._problems(self._await_leader(), expects_protection=protects) or problems
                 break

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -33,6 +34,8 @@ from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
+_NAMED: Final = 5  # differences, which go into the log
+
 
 def compare(task: ComparisonTask) -> Compared | NotCompared:
     """Raises OperationError and ServerError."""
@@ -57,11 +60,11 @@ def compare(task: ComparisonTask) -> Compared | NotCompared:
             uncompared = list_some([str(one) for one in verdict.uncompared])
             return NotCompared(f"{uncompared}. To do without an object, add it to source.failover.accept_differences")
         if verdict.outcome is Outcome.DIFFERENT:
-            return Compared(list_some([str(one.name) for one in verdict.differences]), is_whole)
+            return Compared([*dict.fromkeys(str(one.name) for one in verdict.differences)][:_NAMED], is_whole)
         if marks and is_whole:
             session.take_on(Job.FILL)
             remove_marks(session, *Mark)
-        return Compared("", is_whole, uncopied_accounts(session) if source.is_external and is_whole else None)
+        return Compared((), is_whole, uncopied_accounts(session) if source.is_external and is_whole else None)
 
 
 def _check_server(session: DbaSession, identity: str) -> None:

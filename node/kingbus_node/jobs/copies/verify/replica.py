@@ -102,6 +102,8 @@ class _ReplicaCheck:
                 timeout=request.timeout,
                 on_wait=self._sessions[0].keep_alive,
             )
+            if cluster is not None:
+                verdict = verdict.without(cluster.accepted_differences)
             if self._unmatched and not verdict.differences:
                 raise OperationError(
                     f"--table {min(self._unmatched)} matches no table that is replicated",
@@ -111,8 +113,7 @@ class _ReplicaCheck:
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
             if cluster is not None and self._speaks_for_source(cluster, verdict.outcome):
-                accepted = self._client.status(local=True).accepted_differences
-                self._tell_cluster(cluster, verdict.without(accepted).outcome, scope, started)
+                self._tell_cluster(cluster, verdict.outcome, scope, started)
             verdict.notes[:0] = self._notes
             return VerifyReplicaResult(request.against or source, verdict)
 

@@ -49,8 +49,11 @@ class Verdict:
 
     def without(self, accepted: Collection[str]) -> Verdict:
         """Return the verdict on all but the objects that ``source.failover.accept_differences`` names."""
+        findings: list[Finding] = [*self.differences, *self.uncompared]
+        notes = [f"Accepted by name: {one}." for one in findings if str(one.name) in accepted]
         return replace(
             self,
+            notes=[*self.notes, *notes],
             differences=[one for one in self.differences if str(one.name) not in accepted],
             uncompared=[one for one in self.uncompared if str(one.name) not in accepted],
         )
