@@ -31,8 +31,9 @@ _LOWEST = {
     "max_session_mem_used": 1 << 26,
     "sql_select_limit": 1,
     "max_allowed_packet": 1 << 16,
+    "max_join_size": 100_000,
 }
-"""Below these, the answers would depend on the machine's load, or the test bed's own queries would fail."""
+"""Below these, the answers would depend on the machine's load, or the queries of the test bed and the nodes would fail."""
 _ENGINES = ("InnoDB", "MyISAM", "MEMORY", "Aria")
 _TEXTS = {
     "time_zone": ("+02:00", "-09:30", "+13:00"),
