@@ -86,7 +86,8 @@ def test_keywords_in_ddl_and_comments_move_no_boundary(release, pool):
         assert transaction_ends(source.flavor, events) == [len(events) - 1], events
         data = bytes(block(events).data)
         found = scalar.parse(data, position, checksums=True)
-        if found is not None or source.flavor is Flavor.MYSQL:  # it leaves MariaDB's DDL to the vectorised parser
+        # It leaves DDL, which is one event after its GTID, to the vectorised parser. On MariaDB it leaves more.
+        if found is not None or (source.flavor is Flavor.MYSQL and len(events) > 2):
             assert (found.transactions, found.consumed) == (1, len(data)), events
 
 

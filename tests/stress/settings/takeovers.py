@@ -85,8 +85,10 @@ class Pair(Bed):
     def take_over(self, kind: str) -> Server:
         site, old = self._site, self.source
         if kind == "drain":
-            site.post("/v1/source/drain", {"server": name(old)})
+            result = site.post("/v1/source/drain", {"server": name(old)})
             self._drained = old
+            if result["source"] == name(old):
+                raise CommandRefused(site.status().verdict.text)
         else:
             if kind == "crash":
                 self._await_poll()

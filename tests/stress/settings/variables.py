@@ -33,7 +33,7 @@ _LOWEST = {
     "max_allowed_packet": 1 << 16,
     "max_join_size": 100_000,
 }
-"""Below these, the answers would depend on the machine's load, or the queries of the test bed and the nodes would fail."""
+"""Below these, the answers would depend on the machine's load, or the test bed's or the nodes' queries would fail."""
 _ENGINES = ("InnoDB", "MyISAM", "MEMORY", "Aria")
 _TEXTS = {
     "time_zone": ("+02:00", "-09:30", "+13:00"),
