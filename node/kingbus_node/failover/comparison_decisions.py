@@ -105,6 +105,8 @@ def _has_source(seen: Observation) -> bool:
 def _is_settled(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
     """Return whether a server follows the log, and nothing is known that a comparison would only confirm."""
     upstream = status.upstream
+    if status.dialect.flavor is not seen.state.flavor:
+        return False
     if upstream is None or upstream.receiver is not Receiver.CONNECTED or not seen.replicates_here(status):
         return False
     if seen.poll(endpoint).is_behind or seen.errant_gtids(status):
