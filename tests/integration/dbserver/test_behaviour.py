@@ -97,9 +97,12 @@ def test_changed_settings_are_carried(stock, release):
         "SET GLOBAL time_zone = '+02:00', GLOBAL collation_server = utf8mb4_bin, GLOBAL group_concat_max_len = 5000",
         "SET GLOBAL init_connect = 'SET @a = ''é\\\\''', GLOBAL sort_buffer_size = 100000",
         "SET GLOBAL TRANSACTION ISOLATION LEVEL READ COMMITTED",
+        "SET GLOBAL optimizer_switch = 'derived_merge=off,index_merge=off'",
     )
     changed = read(server)
     names = {"time_zone", "collation_server", "group_concat_max_len", "init_connect", "transaction_isolation"}
+    names.add("optimizer_switch")
+    assert changed.settings["optimizer_switch"] == "derived_merge=off"
     assert set(carry(original, server)) - {"character_set_server"} == names
     assert read(server) == original
     carry(changed, server)

@@ -101,7 +101,7 @@ STATEMENTS: Mapping[str, tuple[str, ...]] = {
     ),
     "max_sp_recursion_depth": ("CALL descend(1)", "CALL descend(20)"),
     "max_error_count sql_notes note_verbosity sql_if_exists": (
-        "SELECT SUM(a.code + b.code + c.code) FROM items a, items b, items c",
+        "SELECT SUM(CONCAT('x', 0 * a.id * b.id * c.id) + 0) FROM items a, items b, items c",  # any plan warns alike
         "SHOW WARNINGS",
         "DROP TEMPORARY TABLE IF EXISTS missing",
         "SHOW WARNINGS",

@@ -83,7 +83,12 @@ _MAY_DIFFER: Final = (
     *(_REPLICATION, _ROLE, _DERIVED, _TUNING, _PROVIDERS),
 )
 """Shell patterns for names that say source and replica, not master and slave."""
-_MATCH_ALL_THE_SAME: Final = ("ft_stopword_file", "disconnect_on_expired_password", "log_bin_trust_function_creators")
+_MATCH_ALL_THE_SAME: Final = (
+    "ft_stopword_file",
+    "disconnect_on_expired_password",
+    "log_bin_trust_function_creators",
+    "optimizer_switch",
+)
 _PATTERN: Final = re.compile("|".join(fnmatch.translate(word) for group in _MAY_DIFFER for word in group.split()))
 
 FIXED_AT_INITIALIZATION: Final = ("lower_case_table_names", "innodb_page_size")
@@ -175,6 +180,8 @@ def common_value(dialect: Dialect, name: str, value: str) -> str:
             return own_statements(value)
         case "sql_mode" if not dialect.is_mariadb:
             return ",".join(mode for mode in value.split(",") if mode not in _DROPPED_SQL_MODES)
+        case "optimizer_switch":  # without this flag, no view can be updated. The others only choose among plans
+            return ",".join(flag for flag in value.split(",") if flag.startswith("derived_merge="))
         case "session_track_system_variables":
             return ",".join(sorted(tracked for tracked in value.split(",") if tracked != "redirect_url"))
         case "character_set_server" | "character_set_filesystem" | "collation_server":
