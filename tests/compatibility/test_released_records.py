@@ -172,6 +172,8 @@ def test_unsafe_tuning_of_a_release_ends_and_leaves_a_doubt(site: Site, name: st
     site.wait_for("may have wrong rows")
     advice = re.search(r"`kingbus (replicas verify [^`]+)`", site.kingbus("status || true"))
     site.kingbus(advice[1])
+    site.wait_for("may not read")  # the release's admin account, until the upgrade's last step
+    site.kingbus("source restore-accounts")
     site.wait_protected()
 
 

@@ -189,6 +189,7 @@ class _Poller:
         self._server: ManagedServer | None = None  # the connection, while there is one
         self._applier: ApplierKeeper | None = None  # for that connection
         self._behaviour: BehaviourWatch | None = None  # likewise
+        self._privileges: frozenset[str] | None = None  # in the first poll over that connection
         self._account_problem: Text | None = None  # of the replication account, as of its last check
         self._account_check_at = 0.0  # when it is next checked
         self._lost_accounts: tuple[str, ...] = ()  # as of the last time that the grant tables could be read
@@ -255,6 +256,10 @@ class _Poller:
             self._limit.adjust(server, status)
         elif status.is_full:  # this may be the connection that is reserved for administrators
             self._disconnect()
+        if self._privileges is None:
+            self._privileges = status.privileges
+        elif status.privileges - self._privileges:  # a session keeps the global privileges that it logged in with
+            self._disconnect()
         if self._is_comparable(self._endpoint, status):
             poll = self._compare_with_log(status, started, state, log_gtids)
             self.last_poll = replace(poll, awaited_lock=awaited_lock, behaviour=behaviour)
@@ -285,6 +290,7 @@ class _Poller:
             self._behaviour = BehaviourWatch(self._endpoint, self._server)
             self._account_check_at = self._grant_tables_at = 0.0
             self._binlog_filters = None
+            self._privileges = None
             self._whole = None
         return self._server
 

@@ -110,6 +110,7 @@ def poll_server(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
         hostname=variables.get("hostname", ""),
+        privileges=grants.global_privileges,
         visible_accounts=VisibleAccounts.of(dialect, grants),
         access=access,
         semi_sync=semi_sync,

@@ -80,6 +80,7 @@ class PolledServer:
     has_few_workers: bool = False  # see `parallel_apply.has_few_workers`
     may_skip_cascades: bool = False  # see `cascades`
     hostname: str = ""
+    privileges: frozenset[str] = frozenset()  # the admin account's global ones
     visible_accounts: VisibleAccounts = VisibleAccounts.NONE
     lost_accounts: tuple[str, ...] = ()  # see `read_lost_accounts`. Only the routine polls have it
     parallel: ParallelState = field(default_factory=ParallelState)
