@@ -301,7 +301,6 @@ def test_without_from_a_replica_that_nobody_watches_is_not_chosen(site: Site, mo
     assert port == site.source.port
     assert f"Backing up the source 127.0.0.1:{port}, because no proved replica fits." in messages
     replica.kill()
-    site.source.sql("DROP USER nightly")
 
 
 @pytest.mark.parametrize(

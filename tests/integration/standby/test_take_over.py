@@ -14,6 +14,7 @@ from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
@@ -60,6 +61,7 @@ def codes(status):
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_takeover_loses_no_commit_and_leaves_the_old_source_alone(pool, release, tmp_path):
     old = start_old_source(pool, release)
+    old.sql("SET sql_log_bin = 0", *(one for one in accounts(old.binaries) if f" {APPLICATION}@" in one))
     before = settings_of(old)
     site = start_standby(pool, release, tmp_path, old, failover={"rejoin": "clean"})
     first, second = site.servers
