@@ -42,7 +42,7 @@ def test_prepare_finds_nothing_to_change_on_the_example_servers(pool, tmp_path) 
         def _arguments(self) -> list[str]:
             return super()._arguments() + [one for one in container["args"] if not one.startswith("--pid-file")]
 
-    binaries = ensure("mysql-8.4")
+    binaries = ensure("mysql-9.7")  # like the example's image, and unlike the tests' 8.4.2, it is safe with workers
     client = f'mysql() {{ {binaries.server.with_name("mysql")} --no-defaults -h127.0.0.1 -P"$PORT" "$@"; }}\n'
     source, candidate = servers = [pool.add(ExampleServer(binaries, tmp_path / name)) for name in ("db1", "db2")]
     for server in servers:
