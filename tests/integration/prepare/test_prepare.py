@@ -171,7 +171,7 @@ def test_new_cluster_gets_the_short_wait_only_if_it_can_rewind(mariadbs, options
 def test_account_that_cannot_grant_rewinds_gets_neither_them_nor_the_short_wait(mariadbs):
     for server in mariadbs:
         grant = "GRANT ALL ON *.* TO dba WITH GRANT OPTION"
-        server.sql("SET sql_log_bin = 0", "CREATE USER dba", grant, "REVOKE LOCK TABLES ON *.* FROM dba")
+        server.sql("SET sql_log_bin = 0", "CREATE USER dba", grant, "REVOKE UPDATE ON *.* FROM dba")
     Path("dba.cnf").write_text("[client]\nuser = dba\n")
     prepare(*mariadbs, options="--failover automatic --defaults-file dba.cnf", code=3)
     failover = load(Path("cluster/kingbus.yaml"), {}).source.failover
