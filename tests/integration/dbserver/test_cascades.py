@@ -73,7 +73,7 @@ def test_restarted_replica_runs_every_cascade(pool, release):
         create_tables(source)
         wait_caught_up(source, replica)
         assert is_at_risk(session) == has_fault
-        set_up_parallel_apply(session, None)
+        set_up_parallel_apply(session, session.dialect)
         assert not is_at_risk(session)
         assert exact_settings(session.variables(), None) == {}
 

@@ -25,7 +25,7 @@ def standby_of(old: Server, *lines: str) -> str:
     """Give the old source an account, and return the options that name both."""
     old.sql(
         "CREATE USER IF NOT EXISTS mover IDENTIFIED BY 'the ''mover''s # password'",
-        "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO mover",
+        "GRANT REPLICATION SLAVE, REPLICATION CLIENT, SELECT ON *.* TO mover",
     )
     Path("old.cnf").write_text("\n".join(("[client]", "user = mover", f'password = "{PASSWORD}"', *lines, "")))
     return f"--standby-of 127.0.0.1:{old.port} --standby-defaults-file old.cnf"
