@@ -52,7 +52,7 @@ _OPERATORS: Final = frozenset("()+-*/%,<=>")
 
 
 class Alteration(NamedTuple):
-    """What a statement means for the tables whose rows may differ between servers."""
+    """A statement's effect on the list of tables whose rows may differ between servers."""
 
     made_up: Sequence[TableName] = ()  # may get other rows on each server. `ANY_TABLE` if the text does not tell
     moves: Sequence[tuple[TableName, TableName]] = ()  # then the rows of the first go to the second, in this order

@@ -367,6 +367,12 @@ class Dialect:
         return "max_statement_time" if self.is_mariadb else "max_execution_time"
 
     @property
+    def no_limits(self) -> str:
+        """The assignments for SET SESSION that lift the limits on a statement's time, memory and disk space."""
+        space = [f"tmp_disk_table_size = {2**64 - 1}", f"max_session_mem_used = {2**63 - 1}"] if self.is_mariadb else []
+        return ", ".join([f"{self.time_limit_variable} = 0", *space])
+
+    @property
     def required_for_failover(self) -> tuple[str, ...]:
         """The variables that must be ON on the source and its candidates."""
         return ("log_bin", "log_slave_updates") if self.is_mariadb else ("log_bin", "gtid_mode", "log_replica_updates")

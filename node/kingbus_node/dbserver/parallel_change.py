@@ -130,7 +130,7 @@ def plan_set_up(server: Queries, source: ApplySource | None, *, overrides: bool 
 
 
 def plan_one_worker(server: Queries) -> ParallelChange:
-    """Return the change that leaves a MySQL server with one worker, whoever has given it more."""
+    """Return the change that leaves a MySQL server with one worker, even if a DBA has set more."""
     variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
     if not has_workers(server.dialect, variables):
         return ParallelChange()

@@ -44,6 +44,11 @@ def settable_differences(source: Behaviour | None, poll: BehaviourPoll, accepted
     return [one for one in compare_behaviour(source, poll.behaviour, accepted) if one.is_settable]
 
 
+def due_differences(source: Behaviour | None, poll: BehaviourPoll, accepted: Collection[str]) -> list[Difference]:
+    """Return the settable differences that may be removed while the server still replicates."""
+    return [one for one in settable_differences(source, poll, accepted) if not one.may_stop_replication]
+
+
 def carry(
     endpoint: Address, server: ManagedServer, differences: Collection[Difference], deadline: float | None = None
 ) -> dict[str, str]:
@@ -64,8 +69,8 @@ def carry(
 def carry_and_poll(
     endpoint: Address, server: ManagedServer, poll: BehaviourPoll, source: Behaviour | None, accepted: Collection[str]
 ) -> BehaviourPoll:
-    """Give a server the source's values where its `poll` shows others, and return its behaviour after that."""
-    if not (differences := settable_differences(source, poll, accepted)):
+    """Give a replica the source's values where its `poll` shows others, and return its behaviour after that."""
+    if not (differences := due_differences(source, poll, accepted)):
         return poll
     refusals = carry(endpoint, server, differences)
     poll = poll_behaviour(server, poll.boot)

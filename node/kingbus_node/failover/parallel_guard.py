@@ -3,7 +3,7 @@
 The settings are the only evidence that a replica has applied with them. So they stay until `doubts` has recorded that.
 A setting of the DBA's stays in any case, and keeps the replica from being promoted.
 
-Under a MySQL source whose binlog can stop several workers, each replica is left with one, whoever has given it more.
+Under a MySQL source whose binlog can stop several workers, each replica is left with one, even if a DBA set more.
 That fault changes no rows, so it leaves no doubt.
 """
 

@@ -563,8 +563,7 @@ class PromotionRunner:
             server.flush_commits(self._topology.deadline())
             rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
             progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
-        settings, refusals = restore_settings(self._topology, target, server, status)
-        progress.warnings += refusals
+        settings = restore_settings(self._topology, target, server, status)
         server.enable_semi_sync(self._topology.deadline())
         with progress.step(Stage.CONNECT, target):
             self._await_acknowledged(leader_term, target, server)

@@ -9,12 +9,12 @@ A promotion, a takeover by command or from a file, a rolling update and their dr
    carries it over (`behaviour_watch`), at the latest just before it opens the server.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.cluster.proofs import altered_since, find_proof
-from kingbus_node.dbserver.behaviour.compare import compare_behaviour, describe_obstacles
+from kingbus_node.dbserver.behaviour.compare import Difference, compare_behaviour, describe_obstacles
 from kingbus_node.failover.protection import OTHER_CLUSTERS_SOURCE, against_options
 from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.store.metadata import AlteredTable, Basis, Metadata
@@ -77,12 +77,17 @@ def why_behaves_otherwise(
 ) -> list[Text]:
     """Return the differences that the leader cannot end by itself. `refusals`: see `BehaviourPoll`."""
     differences = [one for one in compare_behaviour(source, copy, accepted) if not (excuses_unknown and one.is_unknown)]
-    reasons: list[Text] = [
+    reasons = describe_refusals(differences, refusals)
+    if obstacles := describe_obstacles(differences):
+        reasons.append(obstacles)
+    return reasons
+
+
+def describe_refusals(differences: Iterable[Difference], refusals: Mapping[str, str]) -> list[Text]:
+    """Return a phrase for each of the source's values that a server has refused, to follow its address."""
+    return [
         f"{one.describe()}. The leader could not set that: {refusals[one.name]}. If the difference is deliberate, add "
         f"{one.name} to source.failover.accept_differences"
         for one in differences
         if one.name in refusals
     ]
-    if unsettable := [one for one in differences if not one.is_settable]:
-        reasons.append(describe_obstacles(unsettable))
-    return reasons

@@ -13,13 +13,20 @@ from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.behaviour_watch import carry, carry_and_poll, poll_behaviour, settable_differences
+from kingbus_node.failover.behaviour_watch import (
+    carry,
+    carry_and_poll,
+    due_differences,
+    poll_behaviour,
+    settable_differences,
+)
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.proof import describe_refusals
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message
 
 
 def record_source_behaviour(topology: Topology, leader_term: LeaderTerm, source: ManagedServer) -> None:
@@ -35,7 +42,7 @@ def lacks_settings(seen: Observation, target: Address) -> bool:
     """Return whether the last poll of a candidate shows other values than the source's, which may yet be set."""
     poll = seen.poll(target).behaviour
     accepted = seen.config.source.failover.accept_differences
-    return poll is not None and bool(settable_differences(seen.metadata.behaviour, poll, accepted))
+    return poll is not None and bool(due_differences(seen.metadata.behaviour, poll, accepted))
 
 
 def check_behaviour(topology: Topology, target: Address, server: ManagedServer, *, dry_run: bool = False) -> None:
@@ -52,11 +59,9 @@ def check_behaviour(topology: Topology, target: Address, server: ManagedServer, 
         raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)))
 
 
-def restore_settings(
-    topology: Topology, source: Address, server: ManagedServer, status: PolledServer
-) -> tuple[Changes, list[Text]]:
-    """Give a source that is about to be opened the settings that the log has for it. Return the change of
-    `Metadata.volatile_settings`, and a warning for each value that it has refused.
+def restore_settings(topology: Topology, source: Address, server: ManagedServer, status: PolledServer) -> Changes:
+    """Give a source that is about to be opened the settings that the log has for it, and keep it closed if it refuses
+    one. Return the change of `Metadata.volatile_settings`.
 
     A new source gets all of them. One that has restarted gets only those that it had got in this way, so that
     its option files decide about the others.
@@ -65,15 +70,15 @@ def restore_settings(
     metadata = seen.metadata
     is_new = str(source) in metadata.next_sources
     if not (is_new or metadata.volatile_settings):
-        return {}, []
+        return {}
     poll = seen.poll(source).behaviour
     if poll is None or poll.boot != status.boot or not is_new:
         poll = poll_behaviour(server, status.boot)
     differences = settable_differences(metadata.behaviour, poll, seen.config.source.failover.accept_differences)
     differences = [one for one in differences if is_new or one.name in metadata.volatile_settings]
-    refusals = carry(source, server, differences, topology.deadline())
+    if reasons := describe_refusals(differences, carry(source, server, differences, topology.deadline())):
+        raise CommandRejected(Message(f"{source} takes no writes, because it ", Message.join("; it ", reasons)))
     volatile = {*poll.volatile, *(one.name for one in differences if not outlasts_restart(server.dialect, one.name))}
     if not is_new:
         volatile &= {*metadata.volatile_settings}
-    warnings: list[Text] = [f"{source} refuses the last source's {name}: {error}" for name, error in refusals.items()]
-    return Metadata.volatile_settings.to(sorted(volatile)), warnings
+    return Metadata.volatile_settings.to(sorted(volatile))

@@ -472,9 +472,12 @@ class IngestManager:
         return self._restart
 
     def _restarts_at_once(self, reader: SourceReader, leader_term: LeaderTerm) -> bool:
-        """Return whether a reader that acknowledges commits is about to be replaced by one with other settings."""
+        """Return whether a connected reader is about to be replaced. Commits may wait for it although it has
+        acknowledged none yet, as when semi-sync has just been enabled.
+        """
         is_ending = self._thread.is_over(leader_term) or self._log.state.metadata.settings.stopped
-        return self._restart and not is_ending and self._paused is not leader_term and reader.status().semi_sync
+        is_connected = reader.status().state is SourceState.CONNECTED
+        return self._restart and not is_ending and self._paused is not leader_term and is_connected
 
     def _after_poll(self, reader: SourceReader, recorder: UnloggedRecorder, connection: ServerConnection) -> None:
         """End the earlier dumps, once for each new one, and look for imports. Before a dump, KILL could be blocked."""

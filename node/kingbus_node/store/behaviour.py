@@ -51,7 +51,7 @@ class Behaviour:
 
 @dataclass(frozen=True, slots=True)
 class ServerSetup:
-    """What a copy of a server needs besides its databases. A backup stores it, without any password."""
+    """A server's settings, and its objects outside the databases. A backup stores them, without any password."""
 
     behaviour: Behaviour
     definitions: Mapping[str, str] = field(default_factory=dict)

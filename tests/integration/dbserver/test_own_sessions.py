@@ -32,6 +32,7 @@ def test_every_session_reads_all_settings_under_limits_and_modes(pool, release, 
     before = read_as_dba()
     changes = {"autocommit": 0, "max_join_size": 1, "sql_mode": f"'{mode}'", "sql_select_limit": 1}
     server.sql("SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in changes.items()))
+    server.sql("/*M! SET GLOBAL tmp_disk_table_size = 1024 */")
 
     after = read_as_dba()
     assert {one.name for one in compare_behaviour(after, before)} - {"sql_big_selects"} == set(changes)

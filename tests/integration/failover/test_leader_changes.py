@@ -83,6 +83,13 @@ def test_next_leader_needs_no_free_thread_of_a_pool(begin, compression):
 
 
 @pytest.mark.long
+def test_leader_needs_no_login_after_it_has_enabled_semi_sync(begin):
+    """From then on, an account change would block that login, and wait for the leader in turn."""
+    (node,) = begin(MYSQL, nodes=1).cluster.nodes
+    assert "continuing on the standby session" in node.log.read_text().partition("enabling semi-sync")[2]
+
+
+@pytest.mark.long
 def test_same_leader_falls_back_to_its_standby_session(begin):
     stage = begin(MYSQL, nodes=1)
     source, (node,) = stage.servers[0], stage.cluster.nodes

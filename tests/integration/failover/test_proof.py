@@ -53,3 +53,19 @@ def test_new_source_has_the_time_zone_of_the_old_one_also_after_a_restart(begin,
     candidate.start()
     wait_until(lambda: not candidate.value("SELECT @@GLOBAL.read_only"), 90, "the source to be opened")
     assert candidate.value("SELECT @@GLOBAL.time_zone") == "+02:00"
+
+
+@pytest.mark.long
+def test_switch_that_refuses_statements_reaches_a_candidate_only_with_its_promotion(begin):
+    stage = begin(MARIADB, nodes=1)
+    source, candidate = stage.servers
+    source.sql("SET GLOBAL innodb_force_primary_key = ON, GLOBAL time_zone = '+02:00'")
+    wait_until(lambda: candidate.value("SELECT @@GLOBAL.time_zone") == "+02:00", 60, "the source's settings")
+    source.sql(
+        "CREATE DATABASE crm",
+        "SET GLOBAL innodb_force_primary_key = OFF",
+        "CREATE TABLE crm.without_key (n INT)",
+        "SET GLOBAL innodb_force_primary_key = ON",
+    )
+    stage.promote(candidate)
+    assert candidate.value("SELECT @@GLOBAL.innodb_force_primary_key") == 1

@@ -20,7 +20,7 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
     # A new leader gets its read lease a moment later. Until then, a command is refused at once.
     wait_until(lambda: client.status().leader and not client.stale, 60, "the node to lead, and to be up to date")
 
-    with mock.patch.object(cluster, "_FIRST_BINLOG_WAIT", 0.5), refused(Reason.CLUSTER, naming="no binlogs"):
+    with mock.patch.object(cluster, "_CLUSTER_WAIT", 0.5), refused(Reason.CLUSTER, naming="no binlogs"):
         cluster.read_cluster(client)
 
     get, asked = client._get, []

@@ -11,7 +11,7 @@ from support.standby import Site, application_port, name, standby_section, wait_
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
-from kingbus_node.demo.servers.replication import status, wait_caught_up
+from kingbus_node.demo.servers.replication import executed_gtids, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 
@@ -140,7 +140,9 @@ def test_errant_transactions_of_a_returned_region_are_saved_and_rewound(pool, re
     east, west = regions.east, regions.west
     candidate = east.servers[1]
     regions.write_errant()
-    errant = west.wait(lambda found: found.takeover.late_gtids, "the report of East's commits").takeover.late_gtids
+    last = executed_gtids(regions.old).rpartition("-")[2]
+    report = west.wait(lambda found: found.takeover.late_gtids.endswith(f"-{last}"), "the report of East's commits")
+    errant = report.takeover.late_gtids
     with pytest.raises(CommandRefused, match="has taken over from"):
         west.post(HAND_OVER)
 

@@ -154,3 +154,17 @@ def test_setting_that_the_candidate_refuses_prevents_a_switchover_until_it_is_ac
     world.sleep()
     world.run("source promote")
     assert world.db2.settings["sql_mode"] == ""
+
+
+@simulated("mariadb")
+def test_restarted_source_that_refuses_a_carried_setting_stays_closed_until_that_is_accepted(world):
+    world.db1.settings["sql_mode"] = "ANSI_QUOTES"
+    world.run("source promote")
+    world.sleep()
+    fail_statements(world.db2, "sql_mode = 'ANSI_QUOTES'")
+    world.restart(world.db2)
+    world.sleep(8)
+    assert world.db2.is_read_only
+    assert "add sql_mode to source.failover.accept_differences" in str(world.controller.view())
+    world.configure(accept_differences=("sql_mode",))
+    world.commit()

@@ -2,15 +2,19 @@
 
 import random
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from types import SimpleNamespace
 
+import pymysql
 from support.failover.testbed import CommandRefused
 from support.testbeds.fixtures import Pool
 from support.testbeds.long_runs import Report, temporary_pool
 
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.waiting import wait_until
 from stress.seeded_run import SeededRun, describe_counts
 from stress.settings import application
 from stress.settings.takeovers import Archive, Bed, Move, Pair, Regions
@@ -92,9 +96,15 @@ class _Rounds:
         assert not changed, "\n    ".join(["the answers have changed:", *changed])
         for server in bed.servers:
             if server.running:
-                self._run.variables.reset(server, values)
+                wait_until(partial(self._reset, server, values), 30, "the first settings")
         bed.recover()
         return f"{len(application.changed_answers(first, before))} answers had changed, and stayed so"
+
+    def _reset(self, server: Server, names: Collection[str]) -> bool:
+        with suppress(pymysql.OperationalError):  # the fence of a former source ends its sessions
+            self._run.variables.reset(server, names)
+            return True
+        return False
 
     def _change(self, bed: Bed, rng: random.Random, values: dict[str, str]) -> None:
         variables = self._run.variables

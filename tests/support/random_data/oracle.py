@@ -219,7 +219,7 @@ class _Reader:
             for column in columns
             if column["COLUMN_DEFAULT"] not in ("", "NULL")
             and column["DATA_TYPE"] != "bit"
-            and not re.search(r"\(|current_timestamp", column["COLUMN_DEFAULT"], re.IGNORECASE)
+            and not re.match(r"(?!').*(\(|current_timestamp)", column["COLUMN_DEFAULT"], re.IGNORECASE)
         ]
         if constant:
             self._probe(key, constant, ["DEFAULT"])

@@ -10,6 +10,7 @@ from kingbus_node.dbserver.behaviour.read import ACCOUNTS_TABLE
 from kingbus_node.dbserver.behaviour.variables import (
     FIXED_AT_INITIALIZATION,
     IMPLIED,
+    LENIENT,
     OF_NEW_FEATURES,
     common_name,
     may_differ,
@@ -52,7 +53,14 @@ class Difference:
     statement: str = ""
     """The statement that makes it equal, if the record of the source has all that it needs."""
     remedy: str = ""
-    """What to do, if neither a line nor a statement says it."""
+    """The remedy in words, if it is neither an option nor a statement."""
+
+    @property
+    def may_stop_replication(self) -> bool:
+        """Whether the source's value makes a replica refuse statements that the source ran under another value.
+        A server gets such a value only when it no longer replicates.
+        """
+        return self.value != LENIENT.get(self.name, self.value)
 
     def describe(self) -> str:
         """Return a phrase that follows the copy's address, with the remedy."""

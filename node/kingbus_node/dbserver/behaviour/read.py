@@ -37,9 +37,12 @@ def read_behaviour(server: Queries) -> Behaviour:
     It needs SELECT on mysql.*. The tables that the account may not read are listed in the result.
     """
     # The server's own defaults could cut the results, or leave a transaction open that locks the system tables.
-    server.query(f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, autocommit = 1")
+    limits = f"sql_select_limit = {2**64 - 1}, sql_big_selects = 1, {server.dialect.no_limits}"
+    server.query(f"SET SESSION autocommit = 1, {limits}")
     server = prefetch(server, _read_settings, _read_offsets, _read_plugins, _read_reference_systems)
-    settings, offsets, plugins = _read_settings(server), _read_offsets(server), _read_plugins(server)
+    settings = _read_settings(server)
+    offsets = _read_offsets(server)
+    plugins = _read_plugins(server)
     objects = plugins | _read_reference_systems(server)
     authentication = Behaviour("", objects=plugins).of_kind(Kind.AUTHENTICATION)
     queries = dict(_table_queries(server.dialect, authentication))

@@ -1,4 +1,4 @@
-"""What Kingbus knows about global variables. A variable that is not listed here must be equal on all servers."""
+"""The global variables that need special treatment. Any other must be equal on all servers."""
 
 import fnmatch
 import functools
@@ -139,6 +139,16 @@ IMPLIED: Final = {
     "system_versioning_insert_history": "OFF",
 }
 """For a variable that some releases lack, the value with which the others behave as those do."""
+LENIENT: Final = {
+    "log_bin_trust_function_creators": "ON",
+    "sql_require_primary_key": "OFF",
+    "innodb_force_primary_key": "OFF",
+    "restrict_fk_on_non_standard_key": "OFF",
+    "innodb_strict_mode": "OFF",
+    "sql_safe_updates": "OFF",
+    "strict_password_validation": "OFF",
+}
+"""The switches that make a server refuse statements, each with the value with which it does not."""
 OF_NEW_FEATURES: Final = (
     *("cte_max_recursion_depth", "generated_random_password_length", "regexp_stack_limit", "regexp_time_limit"),
     *("show_gipk_in_create_table_and_information_schema", "windowing_use_high_precision", "innodb_native_foreign_keys"),

@@ -177,8 +177,7 @@ class Login:
         connection = self._log_in(routed, on_kubernetes=routed != address or ON_KUBERNETES.get())
         try:
             connection.query(
-                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
-                f"{connection.dialect.time_limit_variable} = 0"
+                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, {connection.dialect.no_limits}"
             )
             if self.tag:
                 connection.query(tag_sql(self.tag))

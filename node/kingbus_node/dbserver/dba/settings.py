@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from kingbus_node.dbserver.behaviour.variables import LENIENT
 from kingbus_node.dbserver.cascades import CASCADE_LOADERS, INIT_REPLICA
 from kingbus_node.dbserver.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -61,13 +62,7 @@ PERMISSIVE: Final = {
     "replica_max_allowed_packet": _GIB,
     "replica_max_statement_time": "0.000000",
     "lock_wait_timeout": str(LOCK_WAIT_TIMEOUT),
-    "log_bin_trust_function_creators": "ON",
-    "sql_require_primary_key": "OFF",
-    "innodb_force_primary_key": "OFF",
-    "restrict_fk_on_non_standard_key": "OFF",
-    "innodb_strict_mode": "OFF",
-    "sql_safe_updates": "OFF",
-    "strict_password_validation": "OFF",
+    **LENIENT,
 }
 """Settings with which a server would refuse, or wait for ever for, something that the source has done."""
 _ANY_TRANSACTION: Final = {"gtid_mode": "ON_PERMISSIVE", "enforce_gtid_consistency": "OFF"}

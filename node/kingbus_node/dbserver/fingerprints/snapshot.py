@@ -41,6 +41,7 @@ _NEUTRAL: Final[Mapping[str, str | int | None]] = {
     "max_execution_time": 0,
     "max_statement_time": 0,
     "max_session_mem_used": 2**63 - 1,
+    "tmp_disk_table_size": 2**64 - 1,
     "group_concat_max_len": 2**30,
     "lock_wait_timeout": 60,
     "wait_timeout": LONGEST_TIMEOUT,

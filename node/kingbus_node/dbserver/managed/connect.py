@@ -81,7 +81,7 @@ def _log_in(
 
 def _set_up_session(server: Queries) -> None:
     server.query(
-        f"{PLAIN_SESSION}, {server.dialect.time_limit_variable} = 0, lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
+        f"{PLAIN_SESSION}, {server.dialect.no_limits}, lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
         f"wait_timeout = {_IDLE_TIMEOUT}"
     )
 

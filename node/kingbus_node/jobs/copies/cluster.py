@@ -36,8 +36,9 @@ from kingbus_node.util.suggestions import Suggestion, suggest
 from kingbus_node.util.waiting import polling, wait_until
 
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
-_FIRST_BINLOG_WAIT: Final = 15.0
-"""Seconds. A new cluster connects to its source only when its last voter has caught up, after `members add` returns."""
+_CLUSTER_WAIT: Final = 15.0
+"""Seconds for an election, and for the first binlog. A new cluster connects to its source only when its last voter has
+caught up, after `members add` returns."""
 _FIRST_POLL_WAIT: Final = 5.0
 _POLL_INTERVAL: Final = 0.2
 
@@ -245,10 +246,10 @@ class ClusterView:
 
 def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterView:
     """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises OperationError and AdminError."""
-    for _ in polling(_FIRST_BINLOG_WAIT, _POLL_INTERVAL):
+    for _ in polling(_CLUSTER_WAIT, _POLL_INTERVAL):
         status = client.status()
-        if client.stale:
-            raise OperationError(client.stale, Reason.CLUSTER, advice="Try again, or name another node with --admin")
+        if client.stale:  # an election ends by itself
+            continue
         serving = client.serving()
         state = log_state(serving)
         # It is None until the cluster has read its first binlog from the source.
@@ -272,6 +273,8 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         # The cluster is not going to connect to its source, so waiting would not help.
         if status.source.state in ("refused", "stopped"):
             break
+    if client.stale:
+        raise OperationError(client.stale, Reason.CLUSTER, advice="Try again, or name another node with --admin")
     raise OperationError("the cluster has no binlogs yet", Reason.CLUSTER, advice=Message("see ", suggest("status")))
 
 

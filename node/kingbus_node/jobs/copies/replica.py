@@ -227,7 +227,7 @@ class NewReplica:
                 if isinstance(final_plan, DumpPlan):
                     behaviour.before_load()
                 self._complete_copy(final_plan, own_settings)
-            behaviour.after_load()
+            behaviour.after_load(replicates=True)
         return final_plan
 
     def _plan_behaviour(self, plan: Plan, purpose: Purpose) -> SameBehaviour:

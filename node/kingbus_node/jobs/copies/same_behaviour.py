@@ -79,13 +79,14 @@ class SameBehaviour:
         failed += self._set([one for one in self._differences() if one.name in _BEFORE_LOAD])
         self._report(failed, "Nothing was copied")
 
-    def after_load(self, originals: Mapping[str, str] | None = None) -> set[str]:
-        """Give the server all of the source's settings, and return the names of those that it has got.
+    def after_load(self, originals: Mapping[str, str] | None = None, *, replicates: bool = False) -> set[str]:
+        """Give the server the source's settings, and return the names of those that it has got.
 
         `originals` are the server's own values of the settings that have temporary ones now.
         """
         failed = self._create(self._missing_extensions())
-        differences = [one for one in self._differences(originals) if one.is_settable]
+        settable = (one for one in self._differences(originals) if one.is_settable)
+        differences = [one for one in settable if not (replicates and one.may_stop_replication)]
         failed += self._set(differences)
         self._report(failed, "It has the data")
         return {one.name for one in differences} - {one.name for one in failed}

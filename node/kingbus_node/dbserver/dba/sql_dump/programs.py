@@ -20,8 +20,9 @@ _LISTS: Final = (
     "SELECT EVENT_SCHEMA, 'EVENT', EVENT_NAME, EVENT_COMMENT FROM information_schema.EVENTS ORDER BY 1, 3",
 )
 _NAME: Final = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|[^\s(`"@]+)"""
-_HEAD: Final = re.compile(rf"\ACREATE (?:DEFINER={_NAME}(?:@{_NAME})? )?\w+ {_NAME}(?: \w+ \w+ ON {_NAME})?")
-_DEFINER: Final = re.compile(rf"\ACREATE DEFINER={_NAME}(?:@{_NAME})?")
+_ACCOUNT: Final = rf"{_NAME}(?:@{_NAME})?"
+_HEAD: Final = re.compile(rf"\ACREATE (?:DEFINER={_ACCOUNT} )?\w+ {_NAME}(?: \w+ \w+ ON {_NAME})?")
+_DEFINER: Final = re.compile(rf"\ACREATE DEFINER={_ACCOUNT}")
 _RETURNS: Final = re.compile(r"\) RETURNS [^\n]*")
 _COMMENT: Final = re.compile(r" COMMENT '(?:[^'\\]|''|\\.)*'(?=\n| DO )")
 

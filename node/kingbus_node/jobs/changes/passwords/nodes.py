@@ -16,7 +16,10 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
+from kingbus_node.util.waiting import polling
 
+_ELECTION_WAIT: Final = 10.0  # seconds, like the next
+_POLL_INTERVAL: Final = 0.2
 _STATUS_ATTEMPTS: Final = 5  # a busy node can miss the 1.5 s in which another one expects its readers
 
 
@@ -122,10 +125,11 @@ class RunningNodes:
 
     def _client(self) -> AdminClient:
         """Return a client of a node that is in contact with the cluster, with the token that is current now."""
-        for client in self._deployment.clients().values():
-            with contextlib.suppress(AdminError):
-                if client.status(local=True).leader and not client.stale:
-                    return client
+        for _ in polling(_ELECTION_WAIT, _POLL_INTERVAL, self._observer.check_interrupt):
+            for client in self._deployment.clients().values():
+                with contextlib.suppress(AdminError):
+                    if client.status(local=True).leader and not client.stale:
+                        return client
         raise OperationError(
             "no node is in contact with a leader", Reason.CLUSTER, advice="Run the same command again when one is"
         )
