@@ -1,17 +1,28 @@
 """Take the result of SHOW CREATE TABLE apart. Stored fingerprints have digests of these parts, so keep them stable."""
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.sql_words import Word, group_end, printed_tokens, split_list
-from kingbus_node.util.sql_syntax import unquote
+from kingbus_node.util.sql_syntax import NAME, STRING, unquote
 
 TEXT_TYPES: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext", "enum", "set"})
 WITHOUT_OWN_ROWS: Final = frozenset(
     {"blackhole", "connect", "federated", "mrg_myisam", "oqgraph", "sphinx", "spider", "vp", "sequence"}
 )
 """The engines that keep their rows in other tables, or nowhere."""
+_UNESCAPED_NAME: Final = re.compile(
+    rf"(?<=\n  CONSTRAINT )(?!{NAME} (?:FOREIGN KEY|CHECK) \()`(.*?)`(?= FOREIGN KEY \()|{NAME}|{STRING}", re.DOTALL
+)
+"""Other quoted text matches without a group."""
+
+
+def escape_key_names(shown: str) -> str:
+    """Escape the backticks in the names of foreign keys, which MariaDB 10.11 fails to do."""
+    return _UNESCAPED_NAME.sub(lambda one: quote_name(one[1]) if one[1] else one[0], shown)
 
 
 class ColumnClause(NamedTuple):

@@ -18,6 +18,7 @@ from kingbus_node.dbserver.facts.drain import describe_drained, undrain_advice
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.failover.behaviour_watch import BehaviourPoll
 from kingbus_node.failover.blocked_applier import BlockedApplier
 from kingbus_node.failover.end_of_writes import EndOfWrites
 from kingbus_node.failover.faults import Fault, Kind, source_fault
@@ -73,6 +74,7 @@ class Progress:
     warnings: list[Text] = field(default_factory=list)
     is_switchover: bool = False
     is_stalled: bool = False  # the old source answers, but cannot commit
+    behaviour: BehaviourPoll | None = None  # the candidate's, if the promotion has read it
     read_only_at: float | None = None
     writable_at: float | None = None
     error: CommandRejected | None = None
@@ -204,11 +206,12 @@ class PromotionRunner:
             if request.is_takeover:
                 end_of_writes = self._await_end_of_writes(leader_term, request, progress)
                 progress.is_switchover = end_of_writes is not None
-                check_behaviour(self._topology, target, server)
+                progress.behaviour = check_behaviour(self._topology, target, server)
             else:
                 progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
                 if not progress.is_switchover and lacks_settings(self._topology.observe(), target):
-                    check_behaviour(self._topology, target, server)  # now, while a refusal still changes nothing
+                    # Now, a refusal still changes nothing.
+                    progress.behaviour = check_behaviour(self._topology, target, server)
             with self._switcher.paused(leader_term):
                 with progress.step(Stage.APPLY, target):
                     failed = source if progress.read_only_at is None else None
@@ -264,7 +267,7 @@ class PromotionRunner:
                     self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
                 with contextlib.suppress(Disconnected):  # the next step notices that too
                     record_source_behaviour(self._topology, leader_term, old)
-                check_behaviour(self._topology, Address.parse(request.to), server)
+                progress.behaviour = check_behaviour(self._topology, Address.parse(request.to), server)
                 try:
                     is_complete = self._stop_writes(leader_term, request, source, old, progress)
                 except Disconnected as error:
@@ -563,7 +566,7 @@ class PromotionRunner:
             server.flush_commits(self._topology.deadline())
             rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
             progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
-        settings = restore_settings(self._topology, target, server, status)
+        settings = restore_settings(self._topology, target, server, status, progress.behaviour)
         server.enable_semi_sync(self._topology.deadline())
         with progress.step(Stage.CONNECT, target):
             self._await_acknowledged(leader_term, target, server)

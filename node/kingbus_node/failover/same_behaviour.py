@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.behaviour_watch import (
+    BehaviourPoll,
     carry,
     carry_and_poll,
     due_differences,
@@ -45,8 +46,10 @@ def lacks_settings(seen: Observation, target: Address) -> bool:
     return poll is not None and bool(due_differences(seen.metadata.behaviour, poll, accepted))
 
 
-def check_behaviour(topology: Topology, target: Address, server: ManagedServer, *, dry_run: bool = False) -> None:
-    """Give the candidate `server` the source's settings, and refuse it if it would still behave otherwise."""
+def check_behaviour(
+    topology: Topology, target: Address, server: ManagedServer, *, dry_run: bool = False
+) -> BehaviourPoll:
+    """Give the candidate `server` the source's settings, and return its behaviour. Refuse it if that still differs."""
     seen = topology.observe()
     last = seen.poll(target)
     if last.status is None:
@@ -57,11 +60,14 @@ def check_behaviour(topology: Topology, target: Address, server: ManagedServer, 
         poll = carry_and_poll(target, server, poll, seen.metadata.behaviour, accepted)
     if reasons := seen.with_poll(target, replace(last, behaviour=poll)).verdict(target, last.status).obstacles:
         raise CommandRejected(Message(f"{target} ", Message.join("; ", reasons)))
+    return poll
 
 
-def restore_settings(topology: Topology, source: Address, server: ManagedServer, status: PolledServer) -> Changes:
-    """Give a source that is about to be opened the settings that the log has for it, and keep it closed if it refuses
-    one. Return the change of `Metadata.volatile_settings`.
+def restore_settings(
+    topology: Topology, source: Address, server: ManagedServer, status: PolledServer, checked: BehaviourPoll | None
+) -> Changes:
+    """Give a source that is about to be opened the settings that the log has for it. It stays closed if it refuses
+    one. Return the change of `Metadata.volatile_settings`. `checked` is the result of `check_behaviour`, if any.
 
     A new source gets all of them. One that has restarted gets only those that it had got in this way, so that
     its option files decide about the others.
@@ -71,7 +77,7 @@ def restore_settings(topology: Topology, source: Address, server: ManagedServer,
     is_new = str(source) in metadata.next_sources
     if not (is_new or metadata.volatile_settings):
         return {}
-    poll = seen.poll(source).behaviour
+    poll = checked or seen.poll(source).behaviour
     if poll is None or poll.boot != status.boot or not is_new:
         poll = poll_behaviour(server, status.boot)
     differences = settable_differences(metadata.behaviour, poll, seen.config.source.failover.accept_differences)

@@ -353,7 +353,8 @@ def test_limits_for_applications_do_not_apply(pair: Pair) -> None:
         *(f"INSERT INTO a SELECT id + {2**power}, v FROM a" for power in range(14)),
     )
     limit = {"max_statement_time": 0.005} if pair.is_mariadb else {"max_execution_time": 5}
-    limits = {"sql_select_limit": 1, "max_join_size": 10, "sql_mode": "ANSI,NO_BACKSLASH_ESCAPES", **limit}
+    mode = f"ANSI,NO_BACKSLASH_ESCAPES{',EMPTY_STRING_IS_NULL' if pair.is_mariadb else ''}"
+    limits = {"sql_select_limit": 1, "max_join_size": 10, "sql_mode": mode, **limit}
     with global_settings(pair.source, **limits, sql_quote_show_create=0, net_write_timeout=1), pair.dump() as dump:
         sql = b"".join(dump.chunks(1 << 20))
         assert dump._session.value("SELECT @@net_write_timeout > 86400") == "1"

@@ -96,6 +96,18 @@ def bed(server):
     return Testbed(server)
 
 
+def test_backtick_in_the_name_of_a_foreign_key_is_read_as_every_release_would(bed, monkeypatch):
+    key = "CONSTRAINT `a``b` FOREIGN KEY (up) REFERENCES `t` (`id`)"
+    bed.sql(f"CREATE TABLE t (id INT PRIMARY KEY, up INT, {key})")
+    with bed.snapshot() as snapshot:
+        table = tables.Catalog(snapshot, everything, bed.dialect).open(ObjectName.of_table("d", "t"))
+    assert table.has_snapshots  # its engine comes after that name
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(tables, "escape_key_names", str)
+        stored = bed.take()
+    assert bed.compare(stored) == ()
+
+
 def neighbours(value):
     return "DOUBLE", f"{value:.17e}", f"{math.nextafter(value, 0):.17e}"
 

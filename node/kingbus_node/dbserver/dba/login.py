@@ -29,6 +29,7 @@ from kingbus_node.dbserver.dba.option_file import (
     OptionFile,
     format_client_options,
 )
+from kingbus_node.dbserver.dialect import PLAIN_SESSION
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address, PinnedAddress
@@ -170,15 +171,13 @@ class Login:
         )
 
     def connect(self, address: Address) -> ServerConnection:
-        """Log in over TCP, and lift the server's limits on the rows and the time of a query, which are meant for
-        applications. Raises Refused, with the server's error code, QueryError or Disconnected.
+        """Log in over TCP, and override the server's sql_mode and limits, which are meant for applications.
+        Raises Refused, with the server's error code, QueryError or Disconnected.
         """
         routed = self.route(address)
         connection = self._log_in(routed, on_kubernetes=routed != address or ON_KUBERNETES.get())
         try:
-            connection.query(
-                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, {connection.dialect.no_limits}"
-            )
+            connection.query(f"{PLAIN_SESSION}, {connection.dialect.no_limits}")
             if self.tag:
                 connection.query(tag_sql(self.tag))
         except BaseException:

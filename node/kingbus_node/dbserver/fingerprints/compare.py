@@ -56,7 +56,7 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
 
     def start(name: ObjectName) -> Callable[[], None]:
         stored = objects[name]
-        table = catalog.open(name)
+        table = catalog.open(name, stored.definition)
         findings.compare_definitions(name, stored.definition, table.digests)
         if not (stored.chunks and table.has_rows):
             return lambda: None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD
-from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
+from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable, escape_key_names
 from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dialect import Dialect, quote_name
 from kingbus_node.dbserver.errors import QueryError
@@ -69,12 +69,15 @@ class Catalog:
             for charset, _, collation, *_ in snapshot.query("SHOW CHARACTER SET")
         }
 
-    def open(self, name: ObjectName) -> Table:
-        """Read the definition of one of the tables."""
+    def open(self, name: ObjectName, stored: Mapping[Part, str] | None = None) -> Table:
+        """Read the definition of one of the tables. `stored` has the digests that it is to be compared with."""
         kind = "SEQUENCE" if self.types[name] == "SEQUENCE" else "TABLE"
         with _naming(name):
-            statement = self._snapshot.table(f"SHOW CREATE {kind} {_sql(name)}")[0]["Create Table"]
-            definition = CreateTable(statement or "", self._default_collations)
+            shown = self._snapshot.table(f"SHOW CREATE {kind} {_sql(name)}")[0]["Create Table"] or ""
+            text = escape_key_names(shown)
+            if text != shown and stored == table_digests(CreateTable(shown, self._default_collations)):
+                text = shown  # as in the backups of Kingbus 0.6
+            definition = CreateTable(text, self._default_collations)
             if self._is_evened:
                 definition = self._with_exact_defaults(name, definition)
         return Table(

@@ -1,19 +1,11 @@
 """A table as SHOW CREATE TABLE and SHOW COLUMNS describe it."""
 
-import re
 from dataclasses import dataclass, replace
-from typing import Final
 
 from kingbus_node.dbserver.columns import TableColumn
-from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
+from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable, escape_key_names
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.dialect import quote_name
-from kingbus_node.util.sql_syntax import NAME, STRING
-
-_UNESCAPED_NAME: Final = re.compile(
-    rf"(?<=\n  CONSTRAINT )(?!{NAME} (?:FOREIGN KEY|CHECK) \()`(.*?)`(?= FOREIGN KEY \()|{NAME}|{STRING}", re.DOTALL
-)
-"""MariaDB 10.11 does not escape the backticks in a foreign key's name. Other quoted text matches without a group."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +27,7 @@ def read_table(session: DumpSession, database: str, name: str) -> Table:
     """Describe a table or a sequence. Raises ServerError."""
     full_name = f"{quote_name(database)}.{quote_name(name)}"
     shown = session.texts(f"SHOW CREATE TABLE {full_name}")[0][1]
-    definition = CreateTable(_UNESCAPED_NAME.sub(lambda one: quote_name(one[1]) if one[1] else one[0], shown), {})
+    definition = CreateTable(escape_key_names(shown), {})
     if definition.engine in WITHOUT_OWN_ROWS:
         return Table(database, name, definition, ())
     # Only the server knows all the types that have a character set. Its list also proves that no column was overlooked.

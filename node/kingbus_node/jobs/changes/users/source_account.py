@@ -128,7 +128,6 @@ class SourceAccount:
             for address in self._candidates:
                 try:
                     connection = stack.enter_context(contextlib.closing(self._session.login.connect(address)))
-                    connection.query("SET SESSION sql_mode = ''")
                     self._hosts(connection)  # this fails if the DBA may not read its accounts
                     reached[address] = connection
                 except ServerError as error:
