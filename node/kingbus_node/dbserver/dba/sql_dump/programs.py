@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession
+from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, READ_MODE, DumpSession
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.object_errors import is_unreadable
@@ -72,7 +72,7 @@ def write_program(session: DumpSession, program: Program, database_collation: st
         ) from error
     finally:
         if is_package:
-            session.query("SET SESSION sql_mode = ''")
+            session.query(READ_MODE)
     text = shown["SQL Original Statement" if program.kind == "TRIGGER" else f"Create {program.kind.title()}"]
     if not text:
         raise OperationError(

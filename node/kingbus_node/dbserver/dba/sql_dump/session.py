@@ -15,6 +15,7 @@ LOAD_SETTINGS: Final = (
 )
 """The statements after which a dump's text means what it says. Each part that changes a setting ends with them."""
 
+READ_MODE: Final = "SET SESSION sql_mode = 'ALLOW_INVALID_DATES'"  # or a CSV table with such a date reads as crashed
 _TIMEOUT: Final = 86_400.0  # a scan may send nothing until it has read a whole table
 
 
@@ -36,7 +37,7 @@ class DumpSession(Queries):
         self.dialect = dialect = connection.dialect
         connection.set_timeout(_TIMEOUT)
         self.query(
-            "SET SESSION sql_mode = '', character_set_results = binary, sql_quote_show_create = 1, autocommit = 1, "
+            f"{READ_MODE}, character_set_results = binary, sql_quote_show_create = 1, autocommit = 1, "
             "sql_auto_is_null = 0, sql_buffer_result = 0, "
             f"group_concat_max_len = {1 << 30}, "
             f"wait_timeout = {LONGEST_TIMEOUT}, net_write_timeout = {LONGEST_TIMEOUT}, "
