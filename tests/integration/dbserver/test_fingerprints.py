@@ -363,6 +363,20 @@ def test_stale_view_equals_only_a_stale_one(bed):
     assert [one.name.label for one in bed.changes("CREATE OR REPLACE VIEW v AS SELECT 1 AS a")] == ["view d.v"]
 
 
+def test_view_that_mariadb_breaks_with_its_character_set_is_stale(bed):
+    bed.sql(
+        "CREATE DATABASE größe",
+        "USE größe",
+        "CREATE TABLE t (a INT)",
+        "SET NAMES cp1251",
+        "CREATE VIEW v AS SELECT a FROM t",
+    )
+    stand_in = ("CREATE TABLE gone (a INT)", "CREATE OR REPLACE VIEW v AS SELECT a FROM gone", "DROP TABLE gone")
+    differences = bed.changes("USE größe", *stand_in)
+    bed.sql("DROP DATABASE größe")
+    assert len(differences) == (0 if bed.dialect.is_mariadb else 1)
+
+
 KEYS = {
     "number": ("k BIGINT", "k", "n * 1000 - 9000", "k = 8000"),
     "text": ("k VARCHAR(9)", "k", "CONCAT(IF(n % 2, 'é', 'F'), n, '''')", "k = 'é17'''"),

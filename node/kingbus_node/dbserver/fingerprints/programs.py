@@ -149,7 +149,8 @@ def _parsed_view(server: Queries, name: ObjectName, query: str) -> _Parts:
     try:  # that warning is not reliable if the definer is missing or lacks privileges, so try with our own
         server.query("SET SESSION TRANSACTION READ ONLY")  # a server may call a function while it prepares
         server.query(f"PREPARE kingbus_view FROM {quote(query)}")
-        is_stale = False
+        # MariaDB loses the characters of a name that the view's character set lacks, but not in information_schema.
+        is_stale = is_stale and statement.count("?") > query.count("?")
     except (QueryError, Refused) as error:
         is_stale = is_stale or error.code in NAMES_ARE_GONE
     words = printed_tokens(statement)
