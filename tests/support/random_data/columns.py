@@ -98,7 +98,8 @@ def _integer(name: str, bits: int, dice: Dice) -> ColumnType:
     def value() -> str:
         return str(dice.choice([low, high, high - 1, 0, 1, dice.randint(low, high), dice.randint(low, high)]))
 
-    derived = [("DOUBLE", "{0} / 7e0"), ("DECIMAL(40,9)", "{0} / 7"), ("FLOAT", "{0} / 3e0")]
+    decimal = "{0} / 7" if dice.allows("divided-columns") else "{0} * 0.7"
+    derived = [("DOUBLE", "{0} / 7e0"), ("DECIMAL(40,9)", decimal), ("FLOAT", "{0} / 3e0")]
     return ColumnType(
         name + attribute, value, ["{0} ^ 1", "IF({0} IS NULL, 0, NULL)"], ["0", str(high)], derived=derived
     )

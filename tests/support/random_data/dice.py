@@ -21,6 +21,7 @@ TRAITS = {
     "typed-json": "values in JSON documents whose text does not show their type",
     "zoned-columns": "generated columns that depend on the time zone",
     "mixed-sessions": "stored generated columns whose rows were written with different session settings",
+    "divided-columns": "generated DECIMAL columns with a division, to which MySQL 9 gives fewer digits",
     "emoji-code": "emoji in views, stored programs and expressions",
     "legacy-code": "stored programs that were created with a legacy client character set",
     "history": "system-versioned tables",
@@ -74,10 +75,13 @@ class Dice(random.Random):
         first = mariadb if self.is_mariadb else mysql
         return first is not None and self._version >= first
 
+    def allows(self, trait: str) -> bool:
+        assert not trait or trait in TRAITS, trait
+        return trait not in self._without
+
     def chance(self, probability: float, trait: str = "") -> bool:
         """Return True with that probability, unless the run leaves the trait out."""
-        assert not trait or trait in TRAITS, trait
-        return self.random() < probability and trait not in self._without
+        return self.random() < probability and self.allows(trait)
 
     def deal[T](self, deck: str, cards: Sequence[T]) -> T:
         """Return a random card. Each card of a deck comes once before any comes again, so one seed covers many."""

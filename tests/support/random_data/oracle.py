@@ -66,6 +66,8 @@ _PORTABLE = (
 )  # fmt: skip
 _ADDED_CONVERSION = re.compile(rb"convert\(| using \w+\)")
 """MySQL adds these to an expression whenever it parses it again."""
+_UNCONVERTIBLE = 1918
+"""MariaDB's error for a default that it has accepted once, but cannot give to another column."""
 _SHOWN = 4
 
 
@@ -234,9 +236,14 @@ class _Reader:
         """Store each value in temporary copies of some columns, and read the rows."""
         probe, names = quote_name(key[0], "probe"), ", ".join(columns)
         rows = ", ".join(f"({', '.join([str(value)] * len(columns))})" for value in values)
-        self._session.run(
-            f"CREATE TEMPORARY TABLE {probe} ENGINE=MyISAM SELECT {names} FROM {quote_name(*key)} LIMIT 0"
-        )
+        create = f"CREATE TEMPORARY TABLE {probe} ENGINE=MyISAM SELECT {names} FROM {quote_name(*key)} LIMIT 0"
+        try:
+            self._session.run(create)
+        except pymysql.MySQLError as error:
+            if error.args[0] != _UNCONVERTIBLE:
+                raise
+            self._add(key, Aspect.DEFINITION, {names: b"unconvertible"})
+            return
         self._session.run(f"INSERT IGNORE INTO {probe} ({names}) VALUES {rows}")
         self._select(key, Aspect.DEFINITION, columns, probe)
         self._session.run(f"DROP TEMPORARY TABLE {probe}")
