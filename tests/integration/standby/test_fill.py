@@ -318,7 +318,7 @@ def test_source_that_hides_its_accounts_is_copied_without_them(pool, tmp_path):
     source = set_up_source(pool.server("mysql-8.4", options))
     source.sql(UNLOGGED, "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY)", f"REVOKE SELECT ON mysql.* FROM {READER}")
     source.sql(UNLOGGED, f"GRANT SHOW_ROUTINE ON *.* TO {READER}")
-    standby = Standby.of(source.port, pool, "mysql-8.4", tmp_path, options=options)
+    standby = Standby.of(source.port, pool, "mysql-8.4", tmp_path, options=options, accepted=["system_tables"])
     (server,) = standby.servers
 
     succeeded(standby.auto_fill(server))
