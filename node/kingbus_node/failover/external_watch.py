@@ -16,7 +16,13 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
-from kingbus_node.dbserver.external_source import External, has_commits_after, read_external, read_external_behaviour
+from kingbus_node.dbserver.external_source import (
+    External,
+    ExternalServer,
+    has_commits_after,
+    read_external,
+    read_external_behaviour,
+)
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.failover.applied_lag import LagMeter
 from kingbus_node.failover.behaviour_watch import READ_INTERVAL
@@ -131,6 +137,8 @@ class ExternalWatch:
                     self._behaviour_at = started + READ_INTERVAL
                     with contextlib.suppress(QueryError):  # a system table is locked
                         record_external_behaviour(topology, leader_term, connection, found)
+                    if _lacks_privileges(found, topology.metadata):
+                        self._disconnect()  # only a new session gets those that were granted meanwhile
             else:
                 self._record_late_commits(leader_term, connection.endpoint, found)
         except ServerError as error:
@@ -212,6 +220,11 @@ class ExternalWatch:
         except ServerError as error:
             logger.info("cannot read the last transactions of %s: %s", endpoint, error)
             return True
+
+
+def _lacks_privileges(found: External, metadata: Metadata) -> bool:
+    """Return whether the standby's account cannot see all that a takeover needs to know of a plain server."""
+    return isinstance(found, ExternalServer) and metadata.behaviour is not None and bool(metadata.behaviour.unread)
 
 
 def _with_late_commits(takeover: Takeover, late: str, old: Metadata) -> Changes:

@@ -23,7 +23,14 @@ from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
-from kingbus_node.failover.proof import ComparisonAttempt, Verdict, is_inherited, why_behaves_otherwise, why_uncompared
+from kingbus_node.failover.proof import (
+    ComparisonAttempt,
+    Verdict,
+    is_inherited,
+    why_behaves_otherwise,
+    why_behaviour_unstated,
+    why_uncompared,
+)
 from kingbus_node.failover.protection import (
     Reason,
     against_options,
@@ -300,14 +307,17 @@ class Observation:
         source = self.metadata.behaviour
         poll = self.poll(endpoint).behaviour
         is_excused = is_inherited(self.metadata, endpoint, identity)
+        accepted = self.config.source.failover.accept_differences
         if source is not None and poll is not None:
-            accepted = self.config.source.failover.accept_differences
             obstacles += why_behaves_otherwise(
                 source, poll.behaviour, poll.refusals, accepted, excuses_unknown=is_excused
             )
         elif doubt is None and self.is_managed and not (is_excused or status.unfinished):
-            whose = "the source's" if source is None else "its"
-            doubt = f"may behave otherwise than the source, because the leader has not read {whose} settings yet"
+            if source is None and self.is_standby and self.metadata.source.clusters:
+                doubt = why_behaviour_unstated(self.source, accepted)
+            else:
+                whose = "the source's" if source is None else "its"
+                doubt = f"may behave otherwise than the source, because the leader has not read {whose} settings yet"
         return Verdict(doubt, [*filter(None, obstacles)])
 
     def is_in_doubt(self, endpoint: Address) -> bool:

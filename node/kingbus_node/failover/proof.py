@@ -11,6 +11,7 @@ A promotion, a takeover by command or from a file, a rolling update and their dr
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.cluster.proofs import altered_since, find_proof
@@ -23,6 +24,8 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
+
+_UNSTATED: Final = "source_settings"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,17 @@ def why_behaves_otherwise(
     if obstacles := describe_obstacles(differences):
         reasons.append(obstacles)
     return reasons
+
+
+def why_behaviour_unstated(cluster: Address, accepted: Collection[str]) -> Text | None:
+    """Return the doubt about the servers of a standby, if the other `cluster` does not state its source's behaviour."""
+    if _UNSTATED in accepted:
+        return None
+    return (
+        f"may behave otherwise than the source, because the cluster at {cluster} does not state the source's settings, "
+        f"as one without failover cannot. To rely on those from the time of the fill, add {_UNSTATED} to "
+        "source.failover.accept_differences"
+    )
 
 
 def describe_refusals(differences: Iterable[Difference], refusals: Mapping[str, str]) -> list[Text]:

@@ -335,7 +335,8 @@ def test_source_that_hides_its_accounts_is_copied_without_them(pool, tmp_path):
 def test_standby_of_another_cluster_copies_one_of_its_servers(pool, tmp_path, release):
     source = set_up_source(pool.server(release))
     other = pool.node(source)
-    standby = Standby.of(other.port, pool, release, tmp_path, REPLICATION_USER, REPLICATION_PASSWORD, servers=2)
+    account = REPLICATION_USER, REPLICATION_PASSWORD
+    standby = Standby.of(other.port, pool, release, tmp_path, *account, servers=2, accepted=["source_settings"])
     first, second = standby.servers
     refused = standby.auto_fill(first)
     assert (reason_of(refused), "--from" in str(refused.exception)) == (Reason.BACKUP, True)

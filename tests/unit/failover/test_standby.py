@@ -264,3 +264,13 @@ def test_standby_of_a_cluster_does_not_rewind_a_server_that_it_could_not_compare
     decision = decide_rejoin(with_failover(seen, rejoin="rewind"), DB1, 0)
     assert decision.action is None
     assert "--against" in str(decision.advice)
+
+
+def test_standby_of_a_cluster_that_states_no_settings_is_ready_only_if_that_is_accepted():
+    seen = ready(metadata=OF_CLUSTER | Metadata.behaviour.to(None))
+    assert "add source_settings to" in str(standby_status(seen).obstacles[0])
+    failover = OWN["failover"] | {"accept_differences": ["source_settings"]}
+    config = Config.model_validate(
+        {"source": OWN | {"failover": failover, "standby": {"endpoints": [str(OLD)], "user": "mover"}}}
+    )
+    assert standby_status(replace(seen, config=config)).ready

@@ -50,6 +50,8 @@ def source_behaviour(metadata: Metadata, setup: ServerSetup | None, own: Behavio
     truer than a replica's. Where nothing is known, the copy's `own` behaviour stands in.
     """
     base = metadata.behaviour or (replace(own, unread=()) if setup is None else setup.behaviour)
+    if base.unread and setup is not None:  # the copy's account may read more, or has just been granted that
+        base = setup.behaviour
     logged = _logged_settings(metadata, base)
     if setup is not None:
         newer = {name for name, value in setup.outdated.items() if logged.get(name) == value}
