@@ -17,8 +17,7 @@ from kingbus_node.dbserver.client.short_dump import short_dump
 from kingbus_node.dbserver.dialect import PLAIN_SESSION, Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
-from kingbus_node.dbserver.facts.channels import read_running_sources
-from kingbus_node.dbserver.facts.group import read_group
+from kingbus_node.dbserver.external_writers import Replication, Writers, read_replication, read_writers
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.facts.variables import read_variable, read_variables
@@ -40,7 +39,8 @@ class ExternalServer:
     gtids: ServerGtids  # read last, so they have every commit from before it became read-only
     is_read_only: bool
     refuses_administrators: bool  # not even they can write
-    is_replica: bool  # or a member of a group, so it gets commits although it is read-only
+    replication: Replication
+    writers: Writers | None  # None if they cannot be seen, or were not looked for
     scheduler_on: bool
     enabled_events: frozenset[str]  # those that the account can see
 
@@ -58,22 +58,26 @@ class ExternalCluster:
 External = ExternalServer | ExternalCluster
 
 
-def read_external(server: Queries) -> External:
+def read_external(server: Queries, *, in_takeover: bool = False) -> External:
+    """The writers of a server that takes writes are read only `in_takeover`, because that would slow it down."""
     if chain := read_variable(server, "kingbus_clusters"):
         role = ClusterRole.parse(read_variable(server, ROLE_VARIABLE))
         return ExternalCluster(read_identity(server), read_gtids(server), role, tuple(chain.split(",")))
     server.query(PLAIN_SESSION)
     identity = read_identity(server)
     variables = read_variables(server, ("read_only", "super_read_only", "event_scheduler"))
-    group = read_group(server)
-    is_replica = bool(read_running_sources(server)) or (group is not None and group.is_online)
+    is_read_only = variables["read_only"] != "OFF"
+    is_closed = variables.get("super_read_only") == "ON" or variables["read_only"] == "NO_LOCK_NO_ADMIN"
+    replication = read_replication(server)
+    writers = read_writers(server, refuses_administrators=is_closed) if is_read_only or in_takeover else None
     events = _enabled_events(server)
     return ExternalServer(
         identity,
         read_gtids(server),
-        is_read_only=variables["read_only"] != "OFF",
-        refuses_administrators=variables.get("super_read_only") == "ON" or variables["read_only"] == "NO_LOCK_NO_ADMIN",
-        is_replica=is_replica,
+        is_read_only=is_read_only,
+        refuses_administrators=is_closed,
+        replication=replication,
+        writers=writers,
         scheduler_on=variables.get("event_scheduler") == "ON",
         enabled_events=events,
     )
@@ -89,14 +93,6 @@ def _enabled_events(server: Queries) -> frozenset[str]:
         events = list_events(server, "STATUS = 'ENABLED'", server.dialect.brief_query_prefix)
         return frozenset(event.name for event in events)
     return frozenset()
-
-
-def count_open_writes(server: Queries) -> int:
-    """Return how many sessions have changed rows and not committed yet; 0 if the account lacks PROCESS."""
-    with contextlib.suppress(QueryError, Refused):
-        condition = "trx_rows_modified > 0 AND trx_mysql_thread_id <> 0"
-        return int(server.required_value(f"SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE {condition}"))
-    return 0
 
 
 def has_commits_after(connection: ServerConnection, gtids: ExecutedSet) -> bool:

@@ -4,11 +4,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.external_source import External, ExternalServer, count_open_writes, has_commits_after
-from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import ServerError, Unanswered
+from kingbus_node.dbserver.external_source import External, ExternalServer, has_commits_after
 from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
-from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.standby import (
     QUIET_SECONDS,
     describe_unreachable,
@@ -22,12 +21,14 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Promotion
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.problems import Message, Text
+from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-from kingbus_node.util.waiting import wait_until
+from kingbus_node.util.waiting import polling, wait_until
 
 _ARRIVAL_TIMEOUT: Final = 10.0
 _POLL_INTERVAL: Final = 0.005
+_FRESH_TIMEOUT: Final = 5.0
+_FRESH_INTERVAL: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,25 +39,26 @@ class EndOfWrites:
     request: Promotion
     found: External
     quiet_since: float
+    started: float  # the log had the promotion by then. Like `quiet_since`, it is a `time.monotonic`
 
     @classmethod
     def find(cls, topology: Topology, leader_term: LeaderTerm, request: Promotion) -> EndOfWrites | None:
         """Ask the old source now. Return None if it cannot be reached, and the user has accepted the loss."""
+        started = runtime.monotonic()
         watched = topology.observe().external
         try:
             with first_external(topology) as connection:
-                found = poll_external(connection)
-                why = why_still_writing(topology.observe(), connection, found, request.application_stopped)
+                found = poll_external(connection, in_takeover=True)
                 record_external_behaviour(topology, leader_term, connection, found)
         except ServerError as error:
             _refuse_unless_lost(topology, request, error)
             return None
         seen = topology.observe()
-        if why:
+        if why := why_writes_go_on(seen, found, application_stopped=request.application_stopped):
             raise CommandRejected(why)
         topology.record(leader_term, event_changes(seen, found))
         is_unchanged = watched.found is not None and watched.found.gtids == found.gtids
-        return cls(topology, request, found, watched.quiet_since if is_unchanged else runtime.monotonic())
+        return cls(topology, request, found, watched.quiet_since if is_unchanged else runtime.monotonic(), started)
 
     def await_last_commit(self) -> None:
         """Wait until the log has all of the old source's commits, and that has been quiet for long enough."""
@@ -80,8 +82,8 @@ class EndOfWrites:
         seen = topology.observe()
         try:
             with first_external(topology) as connection:
-                now = poll_external(connection)
-                if why := why_still_writing(seen, connection, now, self.request.application_stopped):
+                now = self._poll_afresh(connection)
+                if why := why_writes_go_on(seen, now, application_stopped=self.request.application_stopped):
                     raise CommandRejected(why)
                 before = self.found.gtids.executed
                 if may_take_source_back(seen):  # it may still be applying the log
@@ -96,25 +98,24 @@ class EndOfWrites:
             raise CommandRejected(
                 f"{seen.source} still takes writes",
                 cause=f"it has just committed {now.gtids.executed.beyond(before)}",
-                advice="Stop the clients and the scheduled events that write there, also those of administrators, or "
-                f"run {read_only_statement(seen)} there. Then try again",
+                advice="Stop the clients that write there, also those of administrators, and run SET GLOBAL "
+                f"event_scheduler = OFF and {read_only_statement(seen)} there. Then try again",
             )
         return not seen.errant_among(self.found.gtids)
 
+    def _poll_afresh(self, connection: ServerConnection) -> External:
+        """Poll until the answer is from after the takeover began. A cluster's node may be behind its quorum.
 
-def why_still_writing(seen: Observation, server: Queries, found: External, application_stopped: bool) -> Text:
-    """Return `why_writes_go_on`, or else that a transaction is open which ``read_only`` may let commit."""
-    if why := why_writes_go_on(seen, found, application_stopped=application_stopped):
-        return why
-    may_commit = (
-        isinstance(found, ExternalServer) and not found.refuses_administrators and not may_take_source_back(seen)
-    )
-    if may_commit and (count := count_open_writes(server)):
-        return (
-            f"{seen.source} still takes writes: it has open transactions ({count}). Let them end, or KILL the sessions "
-            "that information_schema.INNODB_TRX lists"
-        )
-    return ""
+        Raises Unanswered if it stays behind.
+        """
+        for _ in polling(_FRESH_TIMEOUT, _FRESH_INTERVAL):
+            asked = runtime.monotonic()
+            found = poll_external(connection, in_takeover=True)
+            if isinstance(found, ExternalServer) or self.request.application_stopped:
+                return found
+            if found.role.age is not None and asked - found.role.age >= self.started:
+                return found
+        raise Unanswered(f"the node {connection.endpoint} does not show that it is caught up with its cluster")
 
 
 def _refuse_unless_lost(topology: Topology, request: Promotion, error: ServerError) -> None:

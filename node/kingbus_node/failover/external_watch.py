@@ -29,7 +29,7 @@ from kingbus_node.failover.behaviour_watch import READ_INTERVAL
 from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.monitor import log_lacks
 from kingbus_node.failover.rounds import repeating
-from kingbus_node.failover.standby import event_changes, may_take_source_back
+from kingbus_node.failover.standby import event_changes, may_take_source_back, standby_status
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime
@@ -66,9 +66,9 @@ def first_external(topology: Topology) -> Iterator[ServerConnection]:
     raise errors[0] if errors else Refused("source.standby.endpoints is not set")
 
 
-def poll_external(connection: ServerConnection) -> External:
+def poll_external(connection: ServerConnection, *, in_takeover: bool = False) -> External:
     try:
-        return read_external(connection)
+        return read_external(connection, in_takeover=in_takeover)
     except (BinlogError, LookupError, ValueError) as error:
         raise Refused(f"unexpected reply from {connection.endpoint}: {error}") from error
 
@@ -132,7 +132,7 @@ class ExternalWatch:
             found = poll_external(connection)
             self._note(found, started)
             if is_standby:
-                self._record_events(leader_term, found)
+                self._record_state(leader_term, found)
                 if started >= self._behaviour_at and topology.metadata.promotion is None:
                     self._behaviour_at = started + READ_INTERVAL
                     with contextlib.suppress(QueryError):  # a system table is locked
@@ -144,6 +144,8 @@ class ExternalWatch:
         except ServerError as error:
             self._disconnect()
             topology.note_external(ExternalPoll(error=str(error)))
+            if is_standby:
+                self._record_state(leader_term, None)
             if isinstance(error, Refused):
                 self._due_at = started + _RETRY_AFTER_REFUSAL
 
@@ -173,8 +175,12 @@ class ExternalWatch:
         quiet_since = last.quiet_since if is_unchanged else runtime.monotonic()
         self._topology.note_external(ExternalPoll(found, quiet_since=quiet_since, log_lag=lag))
 
-    def _record_events(self, leader_term: LeaderTerm, found: External) -> None:
-        changes = event_changes(self._topology.observe(), found)
+    def _record_state(self, leader_term: LeaderTerm, found: External | None) -> None:
+        """Record whether the cluster could take over, and the scheduled events of a source that has answered."""
+        seen = self._topology.observe()
+        changes = Metadata.is_ready_standby.to(standby_status(seen).ready)
+        if found is not None:
+            changes |= event_changes(seen, found)
 
         def change(old: Metadata) -> Changes:
             return changes if old.settings.standby and old.promotion is None else {}

@@ -13,6 +13,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
+from kingbus_node.dbserver.external_writers import Replication
 from kingbus_node.failover.external_watch import ask_external
 from kingbus_node.failover.lost_region import (
     discard_advice,
@@ -40,6 +41,7 @@ from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling, wait_until
 
 _APPLY_TIMEOUT: Final = 10.0
+_READY_TIMEOUT: Final = 3.0  # the other cluster's log tells that somewhat later than its status
 _POLL_INTERVAL: Final = 0.05
 _EXTERNAL_POLL_INTERVAL: Final = 0.5
 
@@ -77,9 +79,13 @@ class HandOverCommand:
         if not has_own_source_in_log(seen.metadata):
             return replace(result, next_steps=[*rewind_steps(seen)]), None
         try:
-            return result, ask_external(self._topology)
+            found = ask_external(self._topology)
         except ServerError as error:
             raise CommandRejected(f"the source is fenced, but {seen.source} cannot be asked", cause=error) from error
+        warnings = [*_remaining_steps(seen, seen.source, found)]
+        if isinstance(found, ExternalServer) and former:
+            warnings += self._events_to_enable(Address.parse(former), seen.source)
+        return replace(result, warnings=warnings), found
 
     def _fence(self, seen: Observation, accept_loss: bool, dry_run: bool) -> tuple[HandOverResult, External]:
         """Run the promotion that makes the cluster a standby. Also return the state of its new source."""
@@ -104,10 +110,13 @@ class HandOverCommand:
         except ServerError as error:
             advice = "Nothing was changed. Check source.standby"
             raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
-        warnings = [*_check_successor(self._topology.observe(), to, found)]
+        _check_successor(self._topology.observe(), to, found)
+        warnings = [*_remaining_steps(self._topology.observe(), to, found)]
         if isinstance(found, ExternalServer):
             self._refuse_lagging(to)
             warnings += self._events_to_enable(seen.source, to)
+        elif found.role.role is Role.STANDBY:
+            self._refuse_unready(to)
         # Commits that miss the log can no longer reach a cluster that has taken over, so they must not delay the fence.
         is_late = has_taken_over(seen, found)
         if is_late and not accept_loss:
@@ -126,6 +135,17 @@ class HandOverCommand:
                 return
         advice = "Let it catch up, or see why its replication has stopped. Nothing was changed"
         raise CommandRejected(f"{to} is too far behind for a hand-over", cause=f"it lacks {missing}", advice=advice)
+
+    def _refuse_unready(self, to: Address) -> None:
+        """Raise CommandRejected unless the other cluster could take over, so that writes do not stop in vain."""
+
+        def is_ready() -> bool:
+            found = ask_external(self._topology)
+            return isinstance(found, ExternalCluster) and found.role.is_ready
+
+        if not wait_until(is_ready, _READY_TIMEOUT, _EXTERNAL_POLL_INTERVAL):
+            advice = "`source take-over --dry-run` in that cluster says why. Nothing was changed"
+            raise CommandRejected(f"the cluster at {to} is not ready to take over", advice=advice)
 
     def _events_to_enable(self, source: Address, to: Address) -> list[Text]:
         """Return the advice for the source's scheduled events, which replication has disabled on a plain server."""
@@ -169,20 +189,26 @@ def _refuse_wrong_direction(seen: Observation, to: Address, found: External) -> 
         )
 
 
-def _check_successor(seen: Observation, to: Address, found: External) -> Iterator[Text]:
-    """Raise CommandRejected unless `found` can go on from this cluster's log. Yield what remains to be done there."""
+def _check_successor(seen: Observation, to: Address, found: External) -> None:
+    """Raise CommandRejected unless `found` can go on from this cluster's log."""
     is_same_flavor = found.gtids.executed.flavor is seen.state.flavor
     if not is_same_flavor or (seen.state.executed and not compare(found.gtids, seen.state).shares_history()):
         raise CommandRejected(f"{to} has none of this cluster's transactions", advice="Check source.standby.endpoints")
     if isinstance(found, ExternalServer):
-        if not found.is_replica:
+        if not found.replication.is_running:
             raise CommandRejected(
                 f"{to} is not replicating", advice=f"Make it a replica of this cluster: see {MOVE_PAGE}"
             )
+    elif found.role.role is not (Role.STANDBY if seen.metadata.cluster_uuid in found.chain else Role.PRIMARY):
+        raise CommandRejected(f"the cluster at {to} is not a standby of this one", advice=f"See {MOVE_PAGE}")
+
+
+def _remaining_steps(seen: Observation, to: Address, found: External) -> Iterator[Text]:
+    """Yield what the user has to do at the successor."""
+    if isinstance(found, ExternalCluster):
+        if found.role.role is Role.STANDBY:
+            yield f"no server takes writes until you run {TAKE_OVER_THERE} in the cluster at {to}"
+    elif found.replication is not Replication.NONE:
         if errant := seen.errant_among(found.gtids):
             yield f"{to} has transactions that this cluster lacks, and its servers will get them: {errant}"
         yield f"no server takes writes until you have let {to} catch up, reset its replication, and made it writable"
-    elif found.role.role is Role.STANDBY and seen.metadata.cluster_uuid in found.chain:
-        yield f"no server takes writes until you run {TAKE_OVER_THERE} in the cluster at {to}"
-    elif found.role.role is not Role.PRIMARY or seen.metadata.cluster_uuid in found.chain:
-        raise CommandRejected(f"the cluster at {to} is not a standby of this one", advice=f"See {MOVE_PAGE}")

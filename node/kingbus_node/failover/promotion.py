@@ -674,6 +674,7 @@ def _as_standby(config: Config, request: Promotion, old: Metadata) -> Changes:
         | Metadata.protected.to(())
         | Metadata.semi_sync.to(False)
         | Metadata.uncopied_accounts.to(())
+        | Metadata.is_ready_standby.to(False)
     )
 
 

@@ -4,11 +4,13 @@ A standby reads a source that belongs to someone else. It cannot fence that sour
 
 1. The source is read-only, or is a Kingbus cluster that has handed over. A source that is only quiet may have a client
    that writes now and then, so that counts only if the user says that the application has been stopped.
-2. Unless the source refuses every write, it must commit nothing for `QUIET_SECONDS`.
-3. The log has all its commits, and it has made no further one just before the switch.
+2. Nothing passes its ``read_only``: no replication, no open transaction, and no connected administrator.
+3. Unless the source refuses every write, it must commit nothing for `QUIET_SECONDS`.
+4. The log has all its commits, and it has made no further one just before the switch.
 
-Two clusters that take over from each other at the same time both refuse: each records its promotion first, and then
-asks the other, which counts as taking writes from that moment.
+Of two clusters that take over from each other at the same time, at least one refuses: each records its promotion first,
+and counts as taking writes from that moment. Then it asks the other, and accepts only an answer from a node that has
+been caught up with its quorum since.
 """
 
 from collections.abc import Iterator
@@ -16,6 +18,7 @@ from typing import Final
 
 from kingbus_node.api.standby import OldSourceState, Standby
 from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
+from kingbus_node.dbserver.external_writers import Replication, Writers
 from kingbus_node.failover.choice import catch_up_seconds
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.log_lag import log_lag
@@ -46,19 +49,64 @@ def why_writes_go_on(seen: Observation, found: External, *, application_stopped:
             return ""
         if found.role.role is not Role.HANDED_OVER and not application_stopped:
             return f"the cluster at {source} still takes writes: run {HAND_OVER_THERE} in that cluster first"
-    elif found.is_replica and not application_stopped and not may_take_source_back(seen):
-        return (
-            f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
-            "add --application-stopped"
-        )
-    elif not found.is_read_only and not application_stopped:
-        return (
-            f"{source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
-            "If you have stopped every client instead, add --application-stopped"
-        )
-    is_yet_to_be_read = isinstance(found, ExternalServer) and may_take_source_back(seen)
-    if not is_yet_to_be_read and found.identity.key != source_identity(seen.state):
+    elif may_take_source_back(seen):  # it replicates from this cluster, which has not read from it yet
+        return _why_writable(seen, found, application_stopped)
+    elif why := (
+        _why_replicating(source, found.replication, application_stopped)
+        or _why_writable(seen, found, application_stopped)
+        or _why_clients_write(source, found.writers, application_stopped)
+    ):
+        return why
+    if found.identity.key != source_identity(seen.state):
         return f"the server that answers at {source} is not the one that the cluster has last read from: try again"
+    return ""
+
+
+def _why_writable(seen: Observation, found: ExternalServer, application_stopped: bool) -> str:
+    if found.is_read_only or application_stopped:
+        return ""
+    return (
+        f"{seen.source} still takes writes: run {read_only_statement(seen)} there, or set read_only at its provider. "
+        "If you have stopped every client instead, add --application-stopped"
+    )
+
+
+def _why_replicating(source: Address, replication: Replication, application_stopped: bool) -> str:
+    if replication is Replication.STOPPED:
+        return (
+            f"{source} is a replica that does not replicate, so it may lack commits of its own source. Run START "
+            "REPLICA there, or RESET REPLICA ALL if that source is no longer in use"
+        )
+    if replication is Replication.NONE or (application_stopped and replication is not Replication.BEHIND):
+        return ""
+    if replication is Replication.UNKNOWN:
+        return (
+            f"cannot tell whether {source} is a replica: grant the standby's account REPLICATION CLIENT there, or on "
+            "MariaDB SLAVE MONITOR"
+        )
+    if application_stopped:
+        return f"{source} is a replica, and has not applied all that it has received: let it catch up"
+    return (
+        f"{source} gets commits from other servers, as a replica or a member of a group: stop the application, and "
+        "add --application-stopped"
+    )
+
+
+def _why_clients_write(source: Address, writers: Writers | None, application_stopped: bool) -> str:
+    if writers is not None and writers.open_transactions:
+        return (
+            f"{source} still takes writes: it has open or prepared XA transactions ({writers.open_transactions}). Let "
+            "them end, KILL the sessions that information_schema.INNODB_TRX lists, or end those that XA RECOVER lists"
+        )
+    if application_stopped:
+        return ""
+    if writers is None:
+        return f"cannot tell whether clients still write on {source}: grant the standby's account PROCESS there"
+    if writers.administrators:
+        return (
+            f"{source} still takes writes from {list_some(writers.administrators)}, which read_only may not stop. "
+            "Disconnect them. If they write nothing, add --application-stopped"
+        )
     return ""
 
 
@@ -82,7 +130,7 @@ def _is_own_standby(seen: Observation, found: ExternalCluster) -> bool:
 def refuses_all_writes(seen: Observation, found: External) -> bool:
     if isinstance(found, ExternalCluster):
         return found.role.role is Role.HANDED_OVER or _is_own_standby(seen, found)
-    return found.refuses_administrators and not found.is_replica
+    return found.refuses_administrators and found.replication is Replication.NONE
 
 
 def describe_unreachable(seen: Observation, error: object) -> Message:
@@ -170,8 +218,8 @@ def event_changes(seen: Observation, found: External) -> Changes:
         scheduler_on = found.role.event_scheduler
         disabled = set(found.role.disabled_events)
     else:
-        # MySQL may stop its scheduler when it becomes read-only.
-        scheduler_on = found.scheduler_on or (found.is_read_only and seen.metadata.event_scheduler)
+        # The scheduler of an old source is stopped for the takeover: by its DBA, or by MySQL with super_read_only.
+        scheduler_on = found.scheduler_on or seen.metadata.event_scheduler
         disabled = (_copied_events(seen) | {*seen.metadata.disabled_events}) - found.enabled_events
     return Metadata.event_scheduler.to(scheduler_on) | Metadata.disabled_events.to(sorted(disabled))
 

@@ -12,7 +12,6 @@ from kingbus_node.api.standby import TakeoverResult
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.external_source import ExternalServer
-from kingbus_node.failover.end_of_writes import why_still_writing
 from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
 from kingbus_node.failover.next_steps import MOVE_PAGE, steps_after_takeover
 from kingbus_node.failover.observation import Observation
@@ -25,6 +24,7 @@ from kingbus_node.failover.standby import (
     standby_status,
     starting_events,
     takeover_warnings,
+    why_writes_go_on,
 )
 from kingbus_node.failover.steps import TAKEOVER_STAGES
 from kingbus_node.failover.topology import Topology
@@ -57,7 +57,10 @@ class TakeoverCommand:
         if not seen.is_standby and not (is_unfinished and not dry_run):
             if takeover is None:
                 raise CommandRejected("this cluster is no standby", advice=f"See {MOVE_PAGE}")
-            return TakeoverResult(takeover.former, takeover.to, log_end=takeover.log_end, already_done=True)
+            steps = [*steps_after_takeover(seen, takeover, seen.external.found)]
+            return TakeoverResult(
+                takeover.former, takeover.to, log_end=takeover.log_end, next_steps=steps, already_done=True
+            )
         wanted = None if to is None else self._topology.resolve(to)
         if dry_run:
             return self._dry_run(seen, wanted, accept_loss=accept_loss, application_stopped=application_stopped)
@@ -100,8 +103,8 @@ class TakeoverCommand:
         warnings = [*takeover_warnings(seen, target)]
         try:
             with first_external(self._topology) as connection:
-                found = poll_external(connection)
-                if why := why_still_writing(seen, connection, found, application_stopped):
+                found = poll_external(connection, in_takeover=True)
+                if why := why_writes_go_on(seen, found, application_stopped=application_stopped):
                     obstacles.append(why)
                 record_external_behaviour(self._topology, self._leader_term(), connection, found)
             if isinstance(found, ExternalServer) and found.is_read_only and not found.refuses_administrators:

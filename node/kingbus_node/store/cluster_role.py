@@ -32,16 +32,23 @@ class ClusterRole:
     server_ids: Sequence[str] = ()  # of its past and present sources
     took_over_at: int = 0  # Unix seconds; 0 if it never has
     behaviour: Behaviour | None = field(default=None, metadata={"sparse": True})  # of its source
+    is_ready: bool = False  # as a standby, it could take over
+    age: float | None = None  # the node had every committed entry this many seconds ago; None if that is not known
 
     @classmethod
-    def of(cls, metadata: Metadata) -> ClusterRole:
+    def of(cls, metadata: Metadata, age: float | None = None) -> ClusterRole:
         role = Role.PRIMARY
         if metadata.settings.standby and metadata.promotion is None:
             role = Role.HANDED_OVER if has_own_source_in_log(metadata) else Role.STANDBY
-        server_ids = sorted(metadata.known_sources)
-        took_over_at = 0 if metadata.takeover is None else metadata.takeover.time
         return cls(
-            role, metadata.event_scheduler, metadata.disabled_events, server_ids, took_over_at, metadata.behaviour
+            role,
+            metadata.event_scheduler,
+            metadata.disabled_events,
+            server_ids=sorted(metadata.known_sources),
+            took_over_at=0 if metadata.takeover is None else metadata.takeover.time,
+            behaviour=metadata.behaviour,
+            is_ready=metadata.is_ready_standby,
+            age=age,
         )
 
     @classmethod

@@ -407,6 +407,7 @@ class Metadata(Mapping[str, Json]):
 
     # A standby: see `failover.standby`
     uncopied_accounts: Key[Sequence[str]] = Key("uncopied_accounts", ())  # of its source, as the last fill has found
+    is_ready_standby: Key[bool] = Key("is_ready_standby", False)  # it could take over. The other cluster asks that
     takeover: Key[Takeover | None] = Key("takeover", None)  # the last; recorded just before the standby ends
     unrewound: Key[Unrewound] = Key("unrewound", Unrewound(0, (), ()))
 

@@ -47,10 +47,10 @@ class ExternalSource(Server):
     def be_cluster(self, role, *, reads_from=(), **fields):
         self.role = role
         self.variables["kingbus_clusters"] = ",".join(["theirs", *reads_from])
-        self.variables[ROLE_VARIABLE] = ClusterRole(role, **fields).to_text()
+        self.variables[ROLE_VARIABLE] = ClusterRole(role, **{"is_ready": True, "age": 0.0} | fields).to_text()
 
-    def be_our_standby(self):
-        self.be_cluster(Role.STANDBY, reads_from=[CLUSTER_UUID])
+    def be_our_standby(self, **fields):
+        self.be_cluster(Role.STANDBY, reads_from=[CLUSTER_UUID], **fields)
 
     def take_over(self):
         """Stop following the simulated cluster, and take writes."""

@@ -83,6 +83,11 @@ def _variables(server):
     ]
 
 
+@_handles(r"SELECT USER\(\)")
+def _own_account(_server):
+    return [("kingbus@node",)]
+
+
 @_handles(r"SHOW PROCESSLIST")
 def _sessions(server):
     """Only the first commit shows that it waits for an acknowledgement. The others queue up behind it."""

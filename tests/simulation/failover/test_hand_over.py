@@ -64,6 +64,7 @@ def test_cluster_takes_its_source_back_from_a_server_that_is_still_its_replica(w
     world.sleep(0.5)
     warnings = world.hand_over().warnings
     assert ["reset its replication" in str(warning) for warning in warnings] == [True]
+    assert world.hand_over().warnings == warnings
     world.take_over()
     world.commit()
     assert world.route is world.db1
@@ -140,6 +141,15 @@ def test_unfit_successor_is_refused(world):
         world.hand_over()
     external.be_cluster(Role.STANDBY, reads_from=["a third"])
     with refused("conflict", naming=f"{OTHER} is not a standby"):
+        world.hand_over()
+    assert_unchanged(world)
+
+
+@in_primary()
+def test_cluster_that_could_not_take_over_is_refused(world):
+    world.external.be_our_standby(is_ready=False)
+    world.wait(lambda: world.external.committed)
+    with refused("conflict", naming=f"{OTHER} is not ready"):
         world.hand_over()
     assert_unchanged(world)
 

@@ -8,7 +8,7 @@ from support.errors import refused
 
 from kingbus_node.failover.behaviour_watch import READ_INTERVAL
 from kingbus_node.failover.steps import Stage
-from kingbus_node.store.cluster_role import Role
+from kingbus_node.store.cluster_role import ClusterRole, Role
 from kingbus_node.store.metadata import Metadata, Promotion
 
 from .external import Standby
@@ -48,7 +48,8 @@ def test_takeover_has_the_last_commit_and_can_be_repeated(world):
     assert (world.route, world.metadata.takeover.confirmed, result.warnings) == (world.db1, True, [])
     assert "Keep db9:3306 from taking writes" not in text_of(result.next_steps)
     world.commit()
-    assert world.take_over("db2:3306").already_done
+    repeated = world.take_over("db2:3306")
+    assert (repeated.already_done, text_of(repeated.next_steps)) == (True, text_of(result.next_steps))
     assert world.route is world.db1
 
 
@@ -69,6 +70,41 @@ def test_open_transaction_may_still_commit_in_spite_of_read_only(world):
     assert_still_standby(world)
     world.external.open_writes = 0
     assert "Keep db9:3306 from taking writes" in text_of(world.take_over().next_steps)
+
+
+@in_standby()
+def test_xa_transaction_may_still_commit_in_spite_of_super_read_only(world):
+    world.external.set_read_only()
+    world.external.open_writes = 1
+    with refused("conflict", naming=[OLD, "XA RECOVER"]):
+        world.take_over(application_stopped=True)
+    world.wait(lambda: "XA RECOVER" in str(world.standby.waiting_for))
+    assert_still_standby(world)
+
+
+@pytest.mark.parametrize("age", [60.0, None])
+@in_standby()
+def test_hand_over_counts_only_if_the_answering_node_is_caught_up(world, age):
+    world.external.be_cluster(Role.HANDED_OVER, age=age)
+    with refused("conflict", naming=[OLD, "caught up"]):
+        world.take_over()
+    assert_still_standby(world)
+
+
+@in_standby()
+def test_other_clusters_takeover_is_seen_once_its_node_has_caught_up(world):
+    world.external.be_cluster(Role.HANDED_OVER, age=60.0)
+    world.scheduler.later(2.0, partial(world.external.be_cluster, Role.PRIMARY))
+    with refused("conflict", naming=[OLD, "still takes writes"]):
+        world.take_over()
+    assert_still_standby(world)
+
+
+@in_standby()
+def test_log_tells_whether_the_standby_could_take_over(world):
+    world.wait(lambda: ClusterRole.of(world.metadata).is_ready)
+    lose(world)
+    world.wait(lambda: not ClusterRole.of(world.metadata).is_ready)
 
 
 @in_standby()

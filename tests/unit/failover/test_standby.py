@@ -26,6 +26,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.external_source import ExternalCluster, ExternalServer
+from kingbus_node.dbserver.external_writers import Replication, Writers
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark
@@ -70,7 +71,8 @@ CLOSED = ExternalServer(
     ServerGtids(gtids(10)),
     is_read_only=True,
     refuses_administrators=True,
-    is_replica=False,
+    replication=Replication.NONE,
+    writers=Writers(),
     scheduler_on=True,
     enabled_events=frozenset({"`shop`.`nightly`"}),
 )
@@ -92,7 +94,13 @@ def cluster(role, chain=("theirs",)):
         (CLOSED, True, True, True),
         (replace(CLOSED, refuses_administrators=False), True, True, False),
         (replace(CLOSED, is_read_only=False, refuses_administrators=False), False, True, False),
-        (replace(CLOSED, is_replica=True), False, True, False),
+        (replace(CLOSED, replication=Replication.CURRENT), False, True, False),
+        (replace(CLOSED, replication=Replication.UNKNOWN), False, True, False),
+        (replace(CLOSED, replication=Replication.BEHIND), False, False, False),
+        (replace(CLOSED, replication=Replication.STOPPED), False, False, False),
+        (replace(CLOSED, writers=Writers(open_transactions=1)), False, False, True),
+        (replace(CLOSED, writers=Writers(administrators=("app@web",))), False, True, True),
+        (replace(CLOSED, writers=None), False, True, True),
         (replace(CLOSED, identity=ServerIdentity(3, UUID3)), False, False, True),
         (cluster(Role.HANDED_OVER), True, True, True),
         (cluster(Role.PRIMARY), False, True, False),
@@ -122,6 +130,13 @@ def test_cluster_counts_as_taking_writes_from_the_start_of_its_takeover():
 def test_only_events_that_are_seen_enabled_at_the_source_will_start():
     seen = standby({DB1: replica_status(disabled_events=("`shop`.`nightly`", "`hidden`.`hourly`"))})
     assert list((seen.metadata | event_changes(seen, CLOSED)).disabled_events) == ["`hidden`.`hourly`"]
+
+
+def test_scheduler_that_is_stopped_for_the_takeover_runs_afterwards():
+    stopped = replace(CLOSED, scheduler_on=False, is_read_only=False)
+    for has_run in (True, False):
+        seen = standby(metadata=Metadata.event_scheduler.to(has_run))
+        assert (seen.metadata | event_changes(seen, stopped)).event_scheduler is has_run
 
 
 def test_standby_sends_each_login_only_to_its_own_servers():

@@ -91,6 +91,7 @@ STORED: list[tuple[str, str, Json]] = [
     ),
     ("read_route", "read_route", {"term": 7, "servers": {B: ["uuid:b", 1000, "192.0.2.2"]}}),
     ("uncopied_accounts", "uncopied_accounts", ["app@% (anonymous)"]),
+    ("is_ready_standby", "is_ready_standby", True),
     (
         "takeover",
         "takeover",

@@ -106,7 +106,9 @@ class LogView:
     @property
     def role(self) -> str:
         """The `ClusterRole`, from which a standby learns that this cluster has handed over."""
-        return ClusterRole.of(self._reader.metadata()).to_text()
+        contact = self._reader.quorum_contact  # first, so that the metadata is at least as new
+        age = time.monotonic() - contact / 1e9 if contact else None
+        return ClusterRole.of(self._reader.metadata(), age).to_text()
 
     def uptime(self) -> int:
         return int(time.monotonic() - self._started)
