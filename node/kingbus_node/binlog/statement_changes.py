@@ -22,10 +22,13 @@ _ROW_FORMAT_HEADS: Final = (
     b"TRUN",  # of a MEMORY table after a restart
 )
 _HEADS: Final = np.dtype([("text", f"S{_HEAD}")])
-_HEARTBEAT: Final = b"INSERT INTO mysql.rds_heartbeat2"
-"""Amazon RDS logs this as a statement in any format. It reads no other table, so parallel apply cannot change it."""
-_LONG_HEADS: Final = np.dtype([("text", f"S{len(_HEARTBEAT)}")])
-_HARMLESS_HEADS: Final = (*_ROW_FORMAT_HEADS, _HEARTBEAT)
+_HOUSEKEEPING: Final = tuple(
+    prefix + head
+    for prefix in (b"", b"SET STATEMENT max_statement_time=60 FOR ")
+    for head in (b"INSERT INTO mysql.rds_", b"DELETE FROM mysql.rds_")
+)
+"""Amazon RDS logs these as statements in any format. They read no other table, so parallel apply cannot change them."""
+_HARMLESS_HEADS: Final = (*_ROW_FORMAT_HEADS, *_HOUSEKEEPING)
 
 LOAD_DATA: Final = int(EventType.EXECUTE_LOAD_QUERY)
 """The event of a LOAD DATA that is logged as a statement."""
@@ -52,9 +55,11 @@ def last_statement_change(buf: Buffer, events: Events, found: Boundaries) -> Mar
         for i in np.flatnonzero(events.type[rows] == EventType.QUERY_COMPRESSED).tolist():
             heads[i] = _compressed_head(memoryview(buf)[int(at[i]) : int(end[i])])
         is_change[rows] = ~np.isin(heads, _ROW_FORMAT_HEADS)
-        is_long = is_change[rows] & (end - at >= len(_HEARTBEAT))
-        if is_long.any():
-            is_change[rows[is_long]] = gather(buf, at[is_long], _LONG_HEADS)["text"] != _HEARTBEAT
+        for head in _HOUSEKEEPING:
+            may_match = (heads == head[:_HEAD]) & is_change[rows] & (end - at >= len(head))
+            if may_match.any():
+                long_heads = gather(buf, at[may_match], np.dtype([("text", f"S{len(head)}")]))["text"]
+                is_change[rows[may_match]] = long_heads != head
     if not is_change.any():
         return None
     last = int(is_change.nonzero()[0][-1])

@@ -8,6 +8,7 @@ from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, chan
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.table_map import DEFINITION_AT, mapped_name
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.walk import LoggedEvent, walk_events
@@ -113,7 +114,7 @@ def _is_harmless(event: LoggedEvent) -> bool:
     if event.type == EventType.TABLE_MAP:
         return _is_providers(mapped_name(event.head[DEFINITION_AT:]))
     statement = Statement.read(event.reader)
-    if statement.data in _TRANSACTION_BOUNDS:
+    if statement.data in _TRANSACTION_BOUNDS or statement_kind(statement.text).verb == "FLUSH":
         return True
     changes = changed_tables(statement)
     return bool(changes) and all(_is_providers(change.table) for change in changes)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
-from kingbus_node.dbserver.parallel_safety import BACKLOG, DOMAIN, FORMAT, Hazard
+from kingbus_node.dbserver.parallel_safety import BACKLOG, DEPENDENCY_TRACKING, DOMAIN, FORMAT, Hazard
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -30,7 +30,6 @@ MARIADB_QUEUE: Final = 1_000_000
 WORKERS: Final = "replica_parallel_workers"
 PARALLEL_TYPE: Final = "replica_parallel_type"
 COMMIT_ORDER: Final = "replica_preserve_commit_order"
-DEPENDENCY_TRACKING: Final = "binlog_transaction_dependency_tracking"
 THREADS: Final = "slave_parallel_threads"
 QUEUE: Final = "slave_parallel_max_queued"
 _MODE: Final = "slave_parallel_mode"

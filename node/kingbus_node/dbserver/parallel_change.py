@@ -24,7 +24,6 @@ from kingbus_node.dbserver.facts.variables import Variables, read_persisted, rea
 from kingbus_node.dbserver.markers import RESTART_MARK
 from kingbus_node.dbserver.parallel_apply import (
     COMMIT_ORDER,
-    DEPENDENCY_TRACKING,
     ONE_WORKER,
     PARALLEL_TYPE,
     PARALLEL_VARIABLES,
@@ -36,7 +35,14 @@ from kingbus_node.dbserver.parallel_apply import (
     known_settings,
     parallel_settings,
 )
-from kingbus_node.dbserver.parallel_safety import DOMAIN, ApplySource, Hazard, SourceLog, worker_hazard
+from kingbus_node.dbserver.parallel_safety import (
+    DEPENDENCY_TRACKING,
+    DOMAIN,
+    ApplySource,
+    Hazard,
+    SourceLog,
+    worker_hazard,
+)
 from kingbus_node.dbserver.queries import Queries
 
 RECORD_VARIABLE: Final = RESTART_MARK
@@ -104,7 +110,7 @@ def plan_set_up(server: Queries, source: ApplySource | None, *, overrides: bool 
     A server is left as it is if its `source` is not known.
     """
     dialect = server.dialect
-    if not isinstance(source, SourceLog if dialect.is_mariadb else Dialect):
+    if source is None or isinstance(source, SourceLog) != dialect.is_mariadb:
         return ParallelChange()
     variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
     if isinstance(source, SourceLog):

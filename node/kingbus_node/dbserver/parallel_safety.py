@@ -23,7 +23,7 @@ This module is pure.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
 from kingbus_node.binlog.mariadb import MariadbState
@@ -33,6 +33,7 @@ from kingbus_node.store.state import LogState
 
 FORMAT: Final = "binlog_format"
 DOMAIN: Final = "gtid_domain_id"
+DEPENDENCY_TRACKING: Final = "binlog_transaction_dependency_tracking"
 SAFE_WRITE_SETS: Final = (8, 0, 44)
 """The first release of MySQL 8.0 whose source is known to have the fixes for prefixes and CREATE TABLE … SELECT."""
 SAFE_DEFAULT_WRITE_SETS: Final = ((8, 4, 7), (9, 5, 0))
@@ -79,8 +80,10 @@ def write_set_hazard(dialect: Dialect, binlog_format: str) -> Hazard | None:
     return WRITE_SETS
 
 
-def worker_hazard(source: Dialect) -> Hazard | None:
-    """Return why the replicas of a MySQL source with this release must have only one worker, or None."""
+def worker_hazard(source: Dialect | Hazard) -> Hazard | None:
+    """Return why the replicas of a MySQL `ApplySource` must have only one worker, or None."""
+    if isinstance(source, Hazard):
+        return source
     if not always_tracks_write_sets(source):
         return None
     fixed = next((first for first in SAFE_DEFAULT_WRITE_SETS if first[0] == source.version[0]), source.version)
@@ -161,13 +164,26 @@ class SourceLog:
         return None if self.has_only_rows_after(position) and len(lagging_domains) < 2 else BACKLOG
 
 
-type ApplySource = SourceLog | Dialect
-"""The facts on which a replica's workers depend: a MariaDB source's binlog, or a MySQL source's release."""
+type ApplySource = SourceLog | Dialect | Hazard
+"""The facts on which a replica's workers depend: a MariaDB source's binlog, a MySQL source's release, or the hazard of
+the write sets that someone else has chosen for a standby's source.
+"""
 
 
 def apply_source(state: LogState, variables: Mapping[str, object] | None = None) -> ApplySource | None:
     """Describe the source of a cluster's log, or return None if the log does not tell. See also `SourceLog.of`."""
     version = state.metadata.source.version
     if version and not (dialect := Dialect.of(version)).is_mariadb:
-        return dialect
+        return _external_write_sets(state, dialect) or dialect
     return SourceLog.of(state, variables)
+
+
+def _external_write_sets(state: LogState, dialect: Dialect) -> Hazard | None:
+    """Return the hazard of the write sets of a standby's source, which Kingbus may not turn off."""
+    stored = stored_variables(state.metadata) if state.metadata.settings.standby else None
+    values = {} if stored is None else stored.global_values
+    if values.get(DEPENDENCY_TRACKING) in (None, "COMMIT_ORDER"):
+        return None
+    if hazard := write_set_hazard(dialect, str(values.get(FORMAT))):
+        return replace(hazard, remedy=f"set {DEPENDENCY_TRACKING} = 'COMMIT_ORDER' on the source")
+    return None

@@ -11,8 +11,9 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING, THREADS, WORKERS, describe_serial
+from kingbus_node.dbserver.parallel_apply import THREADS, WORKERS, describe_serial
 from kingbus_node.dbserver.parallel_safety import (
+    DEPENDENCY_TRACKING,
     DOMAIN,
     FORMAT,
     STATEMENTS,
@@ -134,7 +135,7 @@ def source_log(state: LogState, source: PolledServer | None) -> ApplySource | No
 def one_worker_hazard(state: LogState, source: PolledServer | None) -> Hazard | None:
     """Return why the source's MySQL replicas must have only one worker, or None. More can stop, but change no rows."""
     writer = source.dialect if source is not None else source_log(state, None)
-    return worker_hazard(writer) if isinstance(writer, Dialect) else None
+    return None if writer is None or isinstance(writer, SourceLog) else worker_hazard(writer)
 
 
 def why_slow(endpoint: Address, replica: PolledServer, source: PolledServer | None, state: LogState) -> Text:

@@ -19,16 +19,9 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
 from kingbus_node.dbserver.markers import INSTALL_LOCK
-from kingbus_node.dbserver.parallel_apply import (
-    DEPENDENCY_TRACKING,
-    MARIADB_THREADS,
-    MYSQL_WORKERS,
-    PARALLEL_VARIABLES,
-    THREADS,
-    WORKERS,
-)
+from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS, MYSQL_WORKERS, PARALLEL_VARIABLES, THREADS, WORKERS
 from kingbus_node.dbserver.parallel_change import plan_end_of_write_sets, plan_set_up, restoring_script
-from kingbus_node.dbserver.parallel_safety import SourceLog, worker_hazard
+from kingbus_node.dbserver.parallel_safety import DEPENDENCY_TRACKING, SourceLog, worker_hazard
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies.fill import change_back

@@ -18,7 +18,8 @@ from support.failover.testbed import (
 from support.killed_commands import Commands
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING, MARIADB_THREADS, MYSQL_WORKERS, THREADS, WORKERS
+from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS, MYSQL_WORKERS, THREADS, WORKERS
+from kingbus_node.dbserver.parallel_safety import DEPENDENCY_TRACKING
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import PARALLEL_APPLY
 from kingbus_node.demo.servers.replication import wait_caught_up

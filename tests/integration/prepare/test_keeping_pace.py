@@ -8,14 +8,8 @@ from support.manual.shell import Shell
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.parallel_apply import (
-    DEPENDENCY_TRACKING,
-    MARIADB_THREADS,
-    MYSQL_WORKERS,
-    PARALLEL_VARIABLES,
-    THREADS,
-    WORKERS,
-)
+from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS, MYSQL_WORKERS, PARALLEL_VARIABLES, THREADS, WORKERS
+from kingbus_node.dbserver.parallel_safety import DEPENDENCY_TRACKING
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -87,4 +87,5 @@ def test_only_changes_in_statement_format_are_found(pool, release, tmp_path):
         "SET GLOBAL log_bin_compress = 0", "CREATE TABLE mysql.rds_heartbeat2 (id INT PRIMARY KEY, value BIGINT)"
     )
     server.sql("FLUSH BINARY LOGS", *HEARTBEAT)
-    assert [reported for _, reported, _ in found_in_last_binlog(server)] == [None]
+    server.sql(*HEARTBEAT[:-1], f"SET STATEMENT max_statement_time=60 FOR {HEARTBEAT[-1]}")
+    assert [reported for _, reported, _ in found_in_last_binlog(server)] == [None, None]

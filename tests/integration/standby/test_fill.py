@@ -304,7 +304,7 @@ def test_heartbeats_of_rds_stop_no_applier_and_raise_no_doubt(pool, tmp_path, ol
     source.sql(
         "UPDATE mysql.rds_history SET n = n + 1", "CALL mysql.rds_set_configuration('binlog retention hours', 9)"
     )
-    source.sql(SALE)
+    source.sql("CREATE USER on_call", "GRANT EXECUTE ON PROCEDURE mysql.rds_set_configuration TO on_call", SALE)
     wait_caught_up(source, server)
     assert differences(source, server) == []
     standby.verify()

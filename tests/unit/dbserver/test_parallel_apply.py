@@ -6,7 +6,6 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.parallel_apply import (
     COMMIT_ORDER,
-    DEPENDENCY_TRACKING,
     PARALLEL_TYPE,
     QUEUE,
     THREADS,
@@ -14,7 +13,7 @@ from kingbus_node.dbserver.parallel_apply import (
     has_few_workers,
     parallel_settings,
 )
-from kingbus_node.dbserver.parallel_safety import setting_hazard
+from kingbus_node.dbserver.parallel_safety import DEPENDENCY_TRACKING, setting_hazard
 
 _ORDERED = {WORKERS: "4", COMMIT_ORDER: "ON"}
 DEFAULTS = {

@@ -5,9 +5,9 @@ from typing import Self
 
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
-from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING, WORKERS, has_workers
+from kingbus_node.dbserver.parallel_apply import WORKERS, has_workers
 from kingbus_node.dbserver.parallel_change import has_own_threads, has_own_write_sets
-from kingbus_node.dbserver.parallel_safety import DOMAIN, FORMAT
+from kingbus_node.dbserver.parallel_safety import DEPENDENCY_TRACKING, DOMAIN, FORMAT
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,13 @@ def find_replication_mismatch(source: Dialect, own: Dialect, server: Address, *,
             f"runs {_release(source)}, which the older {server} cannot replicate from",
             f"Use servers with {_release(source)} or newer",
         )
+    # The grant tables had another layout before these versions.
+    oldest = (10, 4) if source.is_mariadb else (8, 0)
+    if source.series < oldest <= own.series:
+        return Mismatch(
+            f"runs {_release(source)}, whose accounts cannot be copied to {server}",
+            f"Upgrade it, or a replica of it, to {source.product} {oldest[0]}.{oldest[1]} or newer first",
+        )
     if not has_gtids:
         return Mismatch(
             "has no GTIDs, which a standby needs",
@@ -53,13 +60,6 @@ def _find_fill_mismatch(session: DbaSession, cluster: ClusterView, variables: So
     metadata = cluster.state.metadata
     source = Dialect.of(metadata.source.version)
     own = session.dialect
-    # The grant tables had another layout before these versions.
-    oldest = (10, 4) if source.is_mariadb else (8, 0)
-    if source.series < oldest <= own.series:
-        return Mismatch(
-            f"runs {_release(source)}, whose accounts cannot be copied to {session.address}",
-            f"Upgrade it, or a replica of it, to {source.product} {oldest[0]}.{oldest[1]} or newer first",
-        )
     has_gtids = not cluster.by_position and metadata.gtid_mode == GTIDS_ON
     if mismatch := find_replication_mismatch(source, own, session.address, has_gtids=has_gtids):
         return mismatch

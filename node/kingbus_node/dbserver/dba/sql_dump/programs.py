@@ -93,6 +93,15 @@ def write_program(session: DumpSession, program: Program, database_collation: st
         yield f"{alter}{database_collation};\n"
 
 
+def write_stand_in(routine: Program) -> str:
+    """Return the SQL for a procedure or function that only fails. A replayed GRANT needs its name."""
+    fail = "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'the copy lacks this routine of its provider'"
+    body = f"RETURNS INT NO SQL BEGIN {fail}; RETURN 0; END" if routine.kind == "FUNCTION" else fail
+    name = quote_name(routine.name)
+    statement = f"CREATE {routine.kind} {name}() {body}"
+    return f"DROP {routine.kind} IF EXISTS {name};\n{as_created(statement, {'sql_mode': ''})}"
+
+
 def read_trigger(session: DumpSession, program: Program, table: str) -> Trigger:
     """Return a trigger as it is created on another `table` of its database. Raises ServerError."""
     (shown,) = session.table(f"SHOW CREATE TRIGGER {program.full_name}")

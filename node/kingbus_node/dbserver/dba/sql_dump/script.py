@@ -15,7 +15,13 @@ from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
-from kingbus_node.dbserver.dba.sql_dump.programs import Program, UnreadableProgramError, list_programs, write_program
+from kingbus_node.dbserver.dba.sql_dump.programs import (
+    Program,
+    UnreadableProgramError,
+    list_programs,
+    write_program,
+    write_stand_in,
+)
 from kingbus_node.dbserver.dba.sql_dump.readers import Read
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
@@ -186,18 +192,16 @@ class DumpScript:
             record.left_out.add(f"table {full_name}")
         return engine in _STOCK_ENGINES
 
-    def _admit_program(self, program: Program) -> bool:
-        """Return whether the dump is to create a program. A provider's may use what only its servers have, and a stock
-        server allows no trigger on a system table.
+    def _providers_program(self, program: Program) -> Iterator[str]:
+        """Leave out a provider's program, which may use what only its servers have, or be a trigger on a system table.
+        Yield the SQL for a routine's stand-in.
         """
-        if not self._names.may_have(program.kind, program.database, program.name):
-            return False
-        is_system_trigger = (program.database, program.kind) == (_SYSTEM, "TRIGGER")
-        if not (is_system_trigger or is_provider_object(program.database, program.name)):
-            return True
-        if program.kind in ("TRIGGER", "EVENT") or "proc" not in self._tables[_SYSTEM]:  # that table brings routines
-            self._record().left_out.add(f"{program.kind.lower()} {program.database}.{program.name}")
-        return False
+        is_routine = program.kind in ("PROCEDURE", "FUNCTION")
+        if is_routine and "proc" in self._tables[_SYSTEM]:  # that table brings it
+            return
+        self._record().left_out.add(f"{program.kind.lower()} {program.database}.{program.name}")
+        if is_routine:
+            yield write_stand_in(program)
 
     def _head(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[str]:
         session = self._session
@@ -300,13 +304,18 @@ class DumpScript:
         collations = session.texts("SELECT SCHEMA_NAME, DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA")
         collation_of = {row[0]: row[1] for row in collations if row[0] in self._tables}
         for program in list_programs(session):
-            if program.database in collation_of and self._admit_program(program):
-                yield f"\nUSE {quote_name(program.database)};\n"
-                try:
-                    yield from write_program(session, program, collation_of[program.database])
-                except UnreadableProgramError as error:
-                    self.warnings.append(str(error))
-                session.release_tables()
+            database = program.database
+            if database not in collation_of or not self._names.may_have(program.kind, database, program.name):
+                continue
+            yield f"\nUSE {quote_name(database)};\n"
+            if (database, program.kind) == (_SYSTEM, "TRIGGER") or is_provider_object(database, program.name):
+                yield from self._providers_program(program)
+                continue
+            try:
+                yield from write_program(session, program, collation_of[database])
+            except UnreadableProgramError as error:
+                self.warnings.append(str(error))
+            session.release_tables()
 
 
 @contextlib.contextmanager

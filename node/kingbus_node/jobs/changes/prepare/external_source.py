@@ -73,7 +73,6 @@ class ExternalSource:
         self._keys: dict[Address, str] = {}
         self.server_ids: set[int] = set()
         self.hides_writer = False
-        self.dialect = endpoints[0].connection.dialect
         for endpoint in endpoints:
             with naming(endpoint.address):
                 self._inspect(endpoint.address, endpoint.connection)

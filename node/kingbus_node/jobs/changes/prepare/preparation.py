@@ -362,8 +362,8 @@ class _Preparation:
         if note := plan_short_waits(self._files, self._servers, is_new=self._starts_with_failover):
             self._observer.note_once(note)
         self._plan_keys(self._files, keys, reader, admin)
-        writer = self._external.dialect if self._external else None if self._is_standby else source.dialect
-        row_format.plan_parallel_apply(self._servers, None if self._cluster is None else self._cluster.view, writer)
+        plan_workers = row_format.plan_standby_apply if self._is_standby else row_format.plan_parallel_apply
+        plan_workers(self._servers, None if self._cluster is None else self._cluster.view)
         self._plan_failover_off(admin)
         self._describe_rewind(admin)
         # The nodes cannot tell a source with a channel from a demoted one, so it stays unwritable after a restart.

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.parallel_safety import DOMAIN, FORMAT, ApplySource, SourceLog
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
@@ -50,9 +49,18 @@ def _origin(server: ServerPlan) -> str:
         )
 
 
-def plan_parallel_apply(servers: Sequence[ServerPlan], cluster: ClusterView | None, writer: Dialect | None) -> None:
-    """Plan each server's workers. The first one is the source. `writer` is the release whose binlog the servers will
-    apply, or None if only the cluster can tell. Raises OperationError.
+def plan_standby_apply(servers: Sequence[ServerPlan], cluster: ClusterView | None) -> None:
+    """Plan the workers of a standby's servers. Only its log describes their source, so before the cluster runs, that
+    is left to the fill. Raises OperationError.
+    """
+    source = None if cluster is None else cluster.source_log()
+    for server in servers:
+        with naming(server.address):
+            server.plan_parallel_apply(source)
+
+
+def plan_parallel_apply(servers: Sequence[ServerPlan], cluster: ClusterView | None) -> None:
+    """Plan each server's workers. The first one is the source. Raises OperationError.
 
     A replica gets MariaDB's threads only if they are safe now. Any other server may count on the source's planned
     format, because the command that makes it a replica checks again.
@@ -64,7 +72,7 @@ def plan_parallel_apply(servers: Sequence[ServerPlan], cluster: ClusterView | No
         planned = SourceLog(source.binlog_format, source.variables[DOMAIN])
         present = _present_log(source) if cluster is None else cluster.source_log(source.variables)
     else:
-        present = planned = writer or (None if cluster is None else cluster.source_log())
+        present = planned = source.dialect
     for server in servers:
         with naming(server.address):
             server.plan_parallel_apply(present if server.channels else planned)

@@ -22,8 +22,8 @@ from kingbus_node.dbserver.dba.settings import (
     working_settings,
 )
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING
 from kingbus_node.dbserver.parallel_safety import (
+    DEPENDENCY_TRACKING,
     FORMAT,
     SourceLog,
     always_tracks_write_sets,
