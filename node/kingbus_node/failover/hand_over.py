@@ -77,15 +77,25 @@ class HandOverCommand:
         former = "" if last is None else last.former
         result = HandOverResult(former, str(seen.source), str(seen.state.executed or ""), already_done=True)
         if not has_own_source_in_log(seen.metadata):
-            return replace(result, next_steps=[*rewind_steps(seen)]), None
+            warnings = self._repeat_advice(seen, former, seen.external.found)
+            return replace(result, warnings=warnings, next_steps=[*rewind_steps(seen)]), None
         try:
             found = ask_external(self._topology)
         except ServerError as error:
             raise CommandRejected(f"the source is fenced, but {seen.source} cannot be asked", cause=error) from error
-        warnings = [*_remaining_steps(seen, seen.source, found)]
-        if isinstance(found, ExternalServer) and former:
-            warnings += self._events_to_enable(Address.parse(former), seen.source)
-        return replace(result, warnings=warnings), found
+        return replace(result, warnings=self._repeat_advice(seen, former, found)), found
+
+    def _repeat_advice(self, seen: Observation, former: str, found: External | None) -> list[Text]:
+        """Return the steps that are left of the hand-over by the source `former`, if there was one."""
+        if found is None or not former:
+            return []
+        steps = [*_remaining_steps(seen, seen.source, found)]
+        if isinstance(found, ExternalServer):
+            try:
+                steps += self._events_to_enable(Address.parse(former), seen.source)
+            except ServerError as error:
+                steps.append(f"cannot ask {former} which scheduled events to start on {seen.source}: {error}")
+        return steps
 
     def _fence(self, seen: Observation, accept_loss: bool, dry_run: bool) -> tuple[HandOverResult, External]:
         """Run the promotion that makes the cluster a standby. Also return the state of its new source."""
@@ -114,7 +124,12 @@ class HandOverCommand:
         warnings = [*_remaining_steps(self._topology.observe(), to, found)]
         if isinstance(found, ExternalServer):
             self._refuse_lagging(to)
-            warnings += self._events_to_enable(seen.source, to)
+            try:
+                warnings += self._events_to_enable(seen.source, to)
+            except ServerError as error:
+                advice = "Nothing was changed. Bring it back or promote a candidate, and try again"
+                summary = f"the source {seen.source} cannot be asked"
+                raise CommandRejected(summary, cause=error, advice=advice) from error
         elif found.role.role is Role.STANDBY:
             self._refuse_unready(to)
         # Commits that miss the log can no longer reach a cluster that has taken over, so they must not delay the fence.
@@ -148,13 +163,11 @@ class HandOverCommand:
             raise CommandRejected(f"the cluster at {to} is not ready to take over", advice=advice)
 
     def _events_to_enable(self, source: Address, to: Address) -> list[Text]:
-        """Return the advice for the source's scheduled events, which replication has disabled on a plain server."""
-        try:
-            with self._topology.connect(source) as server:
-                events = list_events(server.queries, "STATUS = 'ENABLED'")
-        except ServerError as error:
-            advice = "Nothing was changed. Bring it back or promote a candidate, and try again"
-            raise CommandRejected(f"the source {source} cannot be asked", cause=error, advice=advice) from error
+        """Return the advice for the source's scheduled events, which replication has disabled on a plain server.
+        Raises ServerError.
+        """
+        with self._topology.connect(source) as server:
+            events = list_events(server.queries, "STATUS = 'ENABLED'")
         statements = " ".join(f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE;" for event in events)
         return [f"once {to} is writable, start the scheduled events there: {statements}"] if events else []
 
