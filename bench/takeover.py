@@ -15,7 +15,7 @@ from statistics import median
 
 import pymysql
 from bench.figures import figure, settle
-from support.standby import Site, name, standby_section
+from support.standby import READ_PRIVILEGES, Site, name, standby_section
 from support.testbeds.chain import SOURCE
 from support.testbeds.long_runs import Report, progress_printer, temporary_pool
 from support.workloads.repeating import repeating
@@ -62,7 +62,7 @@ def _fill(old: Server, megabytes: int) -> None:
     old.sql(
         f"CREATE USER {_USER}",
         f"GRANT INSERT ON shop.* TO {_USER}",
-        f"GRANT SELECT ON *.* TO {REPLICATION_USER}",  # to read its settings
+        f"GRANT {READ_PRIVILEGES} ON *.* TO {REPLICATION_USER}",
         "CREATE DATABASE shop",
         *(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY AUTO_INCREMENT, note TEXT)" for table in ("seed", "orders")),
         "INSERT INTO shop.seed (note) VALUES " + ", ".join(["(HEX(RANDOM_BYTES(500)))"] * 1000),

@@ -17,8 +17,8 @@ from support.commands import kingbus
 from support.failover.testbed import http_status, send_command
 from support.nodes.processes import ClusterProcess, NodeProcess
 
-READ_PRIVILEGES = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES"
-"""With these, the account that reads an external source's binlog can also compare that server."""
+READ_PRIVILEGES = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, PROCESS /*M! , SLAVE MONITOR */"
+"""With these, the account that reads an external source's binlog can also compare that server, and take over."""
 
 
 def standby_section(

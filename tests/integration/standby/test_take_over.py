@@ -35,8 +35,6 @@ def start_old_source(pool, release):
         "CREATE EVENT ledger.retired ON SCHEDULE AT '2037-01-01' DISABLE DO DELETE FROM ledger.notes",
     )
     old.sql("SET sql_log_bin = 0", f"GRANT {READ_PRIVILEGES} ON *.* TO {REPLICATION_USER}")
-    if old.flavor is Flavor.MARIADB:
-        old.sql("SET sql_log_bin = 0", f"GRANT SLAVE MONITOR ON *.* TO {REPLICATION_USER}")
     return old
 
 
@@ -204,7 +202,7 @@ def test_takeover_survives_the_loss_of_the_leader(pool, step, tmp_path):
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_way_back_needs_a_working_replica_and_can_be_undone(pool, release, tmp_path):
     old = start_old_source(pool, release)
-    old.sql("SET sql_log_bin = 0", f"GRANT PROCESS ON *.* TO {REPLICATION_USER}", "SET GLOBAL time_zone = '+08:00'")
+    old.sql("SET GLOBAL time_zone = '+08:00'")
     site = start_standby(pool, release, tmp_path, old, servers=1)
     (new,) = site.servers
     site.replay_log()
@@ -214,7 +212,7 @@ def test_way_back_needs_a_working_replica_and_can_be_undone(pool, release, tmp_p
         administrator.query("BEGIN")
         administrator.query("INSERT INTO ledger.notes VALUES ()")
         old.sql("SET GLOBAL read_only = ON")
-        with pytest.raises(CommandRefused, match="open transactions"):
+        with pytest.raises(CommandRefused, match="INNODB_TRX"):
             site.post(TAKE_OVER)
         administrator.query("COMMIT")
     # The server keeps its list of transactions for a moment.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.failover.testbed import CommandRefused, send_command
 from support.jobs.restoring_into import ArchivedSource
-from support.standby import Site, name, standby_section
+from support.standby import READ_PRIVILEGES, Site, name, standby_section
 from support.testbeds.fixtures import Pool
 
 from kingbus_node.api.replicas import Serving
@@ -152,7 +152,7 @@ class Move(Bed):
     def __init__(self, pool: Pool, release: str, accepted: Sequence[str]) -> None:
         self.source = pool.server(release)
         application.create(self.source)
-        self.source.sql("SET sql_log_bin = 0", f"GRANT SELECT ON mysql.* TO {REPLICATION_USER}")
+        self.source.sql("SET sql_log_bin = 0", f"GRANT {READ_PRIVILEGES} ON *.* TO {REPLICATION_USER}")
         self._site = _start_site(pool, release, accepted, [self.source.port], servers=1)
         self.servers = [self.source, *self._site.servers]
         self._site.replay_log()
