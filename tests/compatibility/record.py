@@ -183,7 +183,7 @@ def record_roles(pool: Pool, manifest: Manifest) -> Manifest:
     """Write the data directory of a standby into the pool's directory, once in each of its roles."""
     followed = pool.server(MYSQL, {"server-id": 8, "event-scheduler": "ON"}, FOLLOWED_PORT)
     followed.sql("CREATE DATABASE shop", "CREATE EVENT shop.retired ON SCHEDULE AT '2037-01-01' DISABLE DO SELECT 1")
-    followed.sql("SET sql_log_bin = 0", f"GRANT EVENT ON *.* TO {REPLICATION_USER}")
+    followed.sql("SET sql_log_bin = 0", f"GRANT EVENT, PROCESS ON *.* TO {REPLICATION_USER}")
     own = pool.server(MYSQL, {**START_FENCED[Flavor.MYSQL], "server-id": 9}, STANDBY_PORT)
     own.sql("SET sql_log_bin = 0", *accounts(own.binaries))
     node = standby_node(own, pool.directory / "standby", Version.OLD, LATEST)
