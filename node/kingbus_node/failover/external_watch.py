@@ -23,6 +23,7 @@ from kingbus_node.dbserver.external_source import (
     read_external,
     read_external_behaviour,
 )
+from kingbus_node.dbserver.external_writers import Replication
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.failover.applied_lag import LagMeter
 from kingbus_node.failover.behaviour_watch import READ_INTERVAL
@@ -230,7 +231,11 @@ class ExternalWatch:
 
 def _lacks_privileges(found: External, metadata: Metadata) -> bool:
     """Return whether the standby's account cannot see all that a takeover needs to know of a plain server."""
-    return isinstance(found, ExternalServer) and metadata.behaviour is not None and bool(metadata.behaviour.unread)
+    if not isinstance(found, ExternalServer):
+        return False
+    has_unread_tables = metadata.behaviour is not None and bool(metadata.behaviour.unread)
+    hides_writers = found.is_read_only and found.writers is None
+    return has_unread_tables or hides_writers or found.replication is Replication.UNKNOWN
 
 
 def _with_late_commits(takeover: Takeover, late: str, old: Metadata) -> Changes:
