@@ -35,6 +35,7 @@ def start_old_source(pool, release):
         "CREATE EVENT ledger.retired ON SCHEDULE AT '2037-01-01' DISABLE DO DELETE FROM ledger.notes",
     )
     old.sql("SET sql_log_bin = 0", f"GRANT {READ_PRIVILEGES} ON *.* TO {REPLICATION_USER}")
+    old.sql("SET sql_log_bin = 0", *(one for one in accounts(old.binaries) if f" {APPLICATION}@" in one))
     return old
 
 
@@ -59,7 +60,6 @@ def codes(status):
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_takeover_loses_no_commit_and_leaves_the_old_source_alone(pool, release, tmp_path):
     old = start_old_source(pool, release)
-    old.sql("SET sql_log_bin = 0", *(one for one in accounts(old.binaries) if f" {APPLICATION}@" in one))
     before = settings_of(old)
     site = start_standby(pool, release, tmp_path, old, failover={"rejoin": "clean"})
     first, second = site.servers
