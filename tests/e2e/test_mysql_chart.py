@@ -137,7 +137,7 @@ def upgrade_with_wrong_option(database: Database) -> None:
     assert database.is_updated(), "Helm 4 has waited"
     names = "max_connections", "time_zone", "innodb_ft_min_token_size"
     assert [database.variables(pod, *names) for pod in (REPLICA, SOURCE)] == [["321", "SYSTEM", "3"]] * 2
-    assert database.variables(SOURCE, "replica_parallel_workers") == ["32"]
+    assert database.variables(SOURCE, "replica_parallel_workers") == ["1"]  # as Kingbus has set it for 8.4.2
 
 
 def upgrade_with_lagging_replica(database: Database) -> None:

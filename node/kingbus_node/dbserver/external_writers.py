@@ -12,13 +12,11 @@ from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.fence_privileges import read_holders
 from kingbus_node.dbserver.facts.group import read_group
-from kingbus_node.dbserver.facts.sessions import read_sessions
-from kingbus_node.dbserver.managed.cluster_sessions import SYSTEM_USERS
+from kingbus_node.dbserver.managed.cluster_sessions import read_connections
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.dbserver.queries import Queries
 
 _OPEN_WRITES: Final = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_rows_modified > 0"
-_NO_CLIENTS: Final = SYSTEM_USERS | {"unauthenticated user"}
 _ONLY_CONNECTS: Final = ("CONNECTION ADMIN",)  # unlike MySQL's CONNECTION_ADMIN, MariaDB's does not pass read_only
 
 
@@ -71,8 +69,8 @@ def _read_administrators(server: Queries) -> tuple[str, ...]:
     """Return the other clients whose privileges pass ``read_only``. All may, if the grants cannot be read."""
     clients = {
         session.client: session.user
-        for session in read_sessions(server)
-        if not (session.user in _NO_CLIENTS or session.reads_binlog or is_provider_account(session.user))
+        for session in read_connections(server)
+        if not (session.reads_binlog or is_provider_account(session.user))
     }
     clients.pop(server.required_value("SELECT USER()"), None)
     if clients:

@@ -20,7 +20,7 @@ from kingbus_node.util import runtime
 _RECHECK_DELAY: Final = 0.2
 _MAX_MARIADB_READERS: Final = 3
 """The most binlog dump threads that this cluster can have on MariaDB, including those of former leaders."""
-SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
+_SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
 _PROBE: Final = "FOR CHANNEL 'kingbus_"
 """Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
 
@@ -47,7 +47,7 @@ def is_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
 def is_or_was_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
     return (
         session.id != cluster.connection_id
-        and session.user not in cluster.accounts | SYSTEM_USERS
+        and session.user not in cluster.accounts | _SYSTEM_USERS
         and not session.reads_binlog
         and session.command != "Daemon"
     )
@@ -55,7 +55,7 @@ def is_or_was_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
 
 def later_clients_sql(cluster: ClusterIdentity, last_id: int) -> str:
     """Return the query for the ids of the clients that have connected after the session `last_id`."""
-    users = ", ".join(map(quote, sorted(cluster.accounts | SYSTEM_USERS)))
+    users = ", ".join(map(quote, sorted(cluster.accounts | _SYSTEM_USERS)))
     return (
         f"SELECT ID FROM information_schema.PROCESSLIST WHERE ID > {last_id} AND USER NOT IN ({users}) "
         "AND COMMAND NOT IN ('Daemon', 'Binlog Dump')"
@@ -67,7 +67,7 @@ def read_connections(server: Queries) -> list[ServerSession]:
     return [
         session
         for session in read_sessions(server)
-        if session.user not in (*SYSTEM_USERS, "unauthenticated user") and session.command not in ("Daemon", "Connect")
+        if session.user not in (*_SYSTEM_USERS, "unauthenticated user") and session.command not in ("Daemon", "Connect")
     ]
 
 
