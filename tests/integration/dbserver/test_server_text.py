@@ -59,7 +59,7 @@ def connect(server):
 )
 def test_error_of_a_statement_shows_no_value_even_in_a_traceback(pair, language, statement, code, shown):
     with connect(pair[0]) as connection:
-        connection.query(f"SET lc_messages = '{language}'")
+        connection.query(f"SET lc_messages = '{language}', sql_mode = DEFAULT")
         for run in (connection.query, lambda sql: connection.query_raw(sql.encode()).next_row()):
             with pytest.raises(ServerError) as caught:
                 run(statement)

@@ -177,7 +177,7 @@ class Login:
         routed = self.route(address)
         connection = self._log_in(routed, on_kubernetes=routed != address or ON_KUBERNETES.get())
         try:
-            connection.query(f"{PLAIN_SESSION}, {connection.dialect.no_limits}")
+            connection.query(f"{PLAIN_SESSION}, {connection.dialect.time_limit_variable} = 0")
             if self.tag:
                 connection.query(tag_sql(self.tag))
         except BaseException:
