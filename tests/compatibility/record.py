@@ -195,7 +195,7 @@ def record_roles(pool: Pool, manifest: Manifest) -> Manifest:
 
     def keep(name: str) -> None:
         wait_until(lambda: json.loads(role())["role"] == name, TIMEOUT, f"the role {name}", found=role)
-        roles[name] = role()
+        roles[name] = json.dumps({key: value for key, value in json.loads(role()).items() if key != "age"})
         node.check_version()
         node.stop()
         stored = stored_metadata(shutil.copytree(node.data, pool.directory / f"node-{name}" / "data"))

@@ -20,6 +20,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.store.cluster_role import ClusterRole
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import Command
 
@@ -191,9 +192,10 @@ def test_node_keeps_its_identity_in_any_expression(chain, session):
     variables = dict(rows(session, "SHOW VARIABLES"))
     assert (variables["server_id"], variables["datadir"]) == ("900101", chain.source.value("SELECT @@datadir"))
     assert rows(session, "SHOW VARIABLES WHERE UPPER(variable_name) = 'SERVER_ID'") == [("server_id", "900101")]
-    assert rows(session, "SHOW VARIABLES LIKE 'kingbus%'") == [
-        (name, rows(session, f"SELECT @@{name}")[0][0]) for name in ("kingbus_clusters", "kingbus_role")
-    ]
+    clusters, (name, role) = rows(session, "SHOW VARIABLES LIKE 'kingbus%'")
+    assert clusters == ("kingbus_clusters", rows(session, "SELECT @@kingbus_clusters")[0][0])
+    assert name == "kingbus_role"
+    assert all(0 <= ClusterRole.parse(one).age < 60 for one in (role, rows(session, f"SELECT @@{name}")[0][0]))
 
 
 def test_locks_and_process_lists_agree_on_connection_ids(chain, session):

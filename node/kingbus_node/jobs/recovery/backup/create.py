@@ -23,7 +23,7 @@ from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Re
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import PLAIN_SESSION, Dialect
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.access import AccessMode, read_access
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
@@ -268,7 +268,6 @@ def _check_server(
         # Only the source's filters keep changes out of the archive.
         is_source = identity.key == source_identity(end)
         filters = _binlog_filters(connection) if is_source else ""
-        connection.query(PLAIN_SESSION)
         setup = read_setup(connection, end.metadata, is_source=is_source, with_passwords=False)
     if by_position:
         refuse_unless_source(address, identity, end)
