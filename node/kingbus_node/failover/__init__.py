@@ -17,8 +17,9 @@
 
 Detecting a failed source. `faults` judges the source and whether applications are routed to it, in pure functions, and
 `automatic` starts the failover. `outage_watch` asks the other nodes. `source_watch` tells a crash from a shutdown, with
-`dbserver.managed.crashes`, and `host_watch` finds a host that is down. `source.commit_progress` tells whether commits
-finish. Tests: ``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
+`dbserver.managed.crashes`, `shutdown_witnesses` asks the other voters about that, and `host_watch` finds a host that is
+down. `source.commit_progress` tells whether commits finish.
+Tests: ``tests/unit/failover/test_faults.py``, ``tests/integration/failover/test_outages.py``,
 ``tests/integration/failover/test_crashed_source.py``, ``tests/simulation/failover/test_hosts.py``.
 
 Whether a candidate is a faithful copy. `proof` has the verdict, and `cluster.proofs` its evidence on the rows.

@@ -67,6 +67,7 @@ from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour
+from kingbus_node.failover.shutdown_witnesses import ShutdownWitnesses
 from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
@@ -115,7 +116,7 @@ class FailoverController:
         self._ingest = ingest
         self._switcher = switcher
         self.topology = Topology(live, log, cluster, ingest, filtered_users, stale_logins, connections or Connections())
-        self._runner = PromotionRunner(self.topology, ingest, switcher)
+        self._runner = PromotionRunner(self.topology, ingest, switcher, ShutdownWitnesses(self.topology, cluster))
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
         self.doubts = DoubtRecorder(self.topology, ingest)
         self._automatic = AutomaticFailover(self.topology, self._request_failover)

@@ -12,7 +12,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.choice import ONLY_MANUAL, choose, promote_command
 from kingbus_node.failover.decisions import accept_doubt_advice
-from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.observation import UNDRAINED, Observation
 from kingbus_node.failover.outage import Found
 from kingbus_node.failover.protection import why_no_failover
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
@@ -230,6 +230,7 @@ class Obstacle(Enum):
 
     NO_GTIDS = auto()
     SINGLE_NODE = auto()
+    UNDRAINED = auto()
     UNPROTECTED = auto()
     NO_CANDIDATE = auto()
     MANUAL_ONLY = auto()
@@ -244,6 +245,8 @@ def failover_obstacle(seen: Observation) -> Obstacle | None:
         return Obstacle.NO_GTIDS
     if not seen.has_other_voter:
         return Obstacle.SINGLE_NODE
+    if seen.has_stopped_undrained:
+        return Obstacle.UNDRAINED
     if not seen.is_protected or seen.state.flavor is None:
         return Obstacle.UNPROTECTED
     is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
@@ -267,6 +270,7 @@ def automatic_target(seen: Observation) -> Address | None:
         refusals = {
             Obstacle.NO_GTIDS: CommandRejected(str(why_no_failover(seen.state))),
             Obstacle.SINGLE_NODE: CommandRejected(unconfirmed),
+            Obstacle.UNDRAINED: CommandRejected(f"{seen.source} {UNDRAINED}", advice=Message("start it, or ", anyway)),
             Obstacle.UNPROTECTED: CommandRejected(f"{fault.text}, and was not protected", advice=anyway),
             Obstacle.NO_CANDIDATE: CommandRejected(
                 f"{fault.text}, and no candidate can be promoted", advice=accept_doubt_advice(seen)

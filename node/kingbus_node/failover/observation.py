@@ -7,6 +7,7 @@ lost ones with a state from before it (`LastPoll.log_gtids`). No delay between t
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from kingbus_node.api.failover import Candidate
 from kingbus_node.binlog.gtid import GtidSet
@@ -53,6 +54,8 @@ from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
+UNDRAINED: Final = "has shut down without a drain"
+
 
 @dataclass(frozen=True, slots=True)
 class Observation:
@@ -70,6 +73,7 @@ class Observation:
     outage: Outage | None = None  # of `source`
     stale_logins: Mapping[str, str] = field(default_factory=dict)  # see `failover.logins`
     crashed_for: float | None = None  # seconds since `failover.source_watch` has seen `source` crash
+    is_shut_down: bool = False  # a voter has seen `source` begin that, and it has answered no poll since
     host_silence: HostSilence | None = None  # of `source`
     is_behind_proxy: bool = False  # so `failover.source_watch` cannot watch `source`
     external: ExternalPoll = field(default_factory=ExternalPoll)  # of a standby's source, which is not in `polls`
@@ -139,8 +143,20 @@ class Observation:
 
     @property
     def was_last_seen_at_risk(self) -> bool:
-        """Whether a poll has shown that clients can see unacknowledged commits. The log may not say so yet."""
-        return self.poll(self.source).was_at_risk
+        """Whether clients were last known to be able to see unacknowledged commits. The log may not say so yet."""
+        return self.poll(self.source).was_at_risk or self.has_stopped_undrained
+
+    @property
+    def has_stopped_undrained(self) -> bool:
+        """Whether the source has shut down while it had clients. It ends their wait for the cluster then.
+
+        Not even a leader that acknowledges to the end knows that it has every commit: MySQL closes its dumps two
+        seconds before its idle sessions, which can still COMMIT.
+        """
+        status = self.poll(self.source).status
+        was_fenced = status is not None and status.is_drained and status.access.is_fenced
+        was_closed = str(self.source) in self.metadata.drained and self.metadata.writable is False
+        return self.is_shut_down and not (was_fenced or was_closed)
 
     @property
     def is_source_overdue(self) -> bool:
@@ -210,9 +226,10 @@ class Observation:
 
     def describe_loss(self) -> str:
         fault = "has failed" if self.is_stalled or self.why_not_source() else "is unreachable"
+        why = UNDRAINED if self.has_stopped_undrained else f"{fault} and was not protected when it was last seen"
         return (
-            f"{self.source} {fault} and was not protected when it was last seen: transactions that it committed "
-            f"after {self.state.executed or 'its start'} may be lost permanently"
+            f"{self.source} {why}: transactions that it committed after {self.state.executed or 'its start'} may be "
+            "lost permanently"
         )
 
     # A server. Its `status` must be from a poll that ended before this observation was made.

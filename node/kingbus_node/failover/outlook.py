@@ -38,7 +38,7 @@ from kingbus_node.failover.history import open_rejoins
 from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
-from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.observation import UNDRAINED, Observation
 from kingbus_node.failover.parallel_hazards import one_worker_hazard, why_slow
 from kingbus_node.failover.protection import (
     Reason,
@@ -459,6 +459,9 @@ def _describe_obstacle(seen: Observation) -> tuple[str, Text]:
             return str(why_no_failover(seen.state)), ""
         case Obstacle.SINGLE_NODE:
             return "a single node cannot tell a failed source from a failed network", Message("Run ", first, promote)
+        case Obstacle.UNDRAINED:
+            accept = Message("If it is lost, run ", first, promote_command(seen, "--accept-loss"))
+            return f"the source {UNDRAINED}, and may have commits that the cluster lacks", Message("Start it. ", accept)
         case Obstacle.UNPROTECTED:
             advice = Message("To fail over anyway, run ", first, promote_command(seen, "--accept-loss"))
             return "the source was not protected", advice

@@ -34,6 +34,7 @@ from kingbus_node.failover.same_behaviour import (
     record_source_behaviour,
     restore_settings,
 )
+from kingbus_node.failover.shutdown_witnesses import ShutdownWitnesses
 from kingbus_node.failover.state import closing_route, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
@@ -106,8 +107,11 @@ class Progress:
 class PromotionRunner:
     """Runs the steps that make a candidate the source. Every method is idempotent, so any leader can repeat it."""
 
-    def __init__(self, topology: Topology, ingest: IngestManager, switcher: SourceSwitcher) -> None:
+    def __init__(
+        self, topology: Topology, ingest: IngestManager, switcher: SourceSwitcher, witnesses: ShutdownWitnesses
+    ) -> None:
         self._topology = topology
+        self._witnesses = witnesses
         self._ingest = ingest
         self._switcher = switcher
 
@@ -148,7 +152,7 @@ class PromotionRunner:
                 with topology.changing(source), old:
                     record_source_behaviour(topology, leader_term, old)  # the other cluster takes it from there
                     self._stop_writes(leader_term, request, source, old, progress)
-            elif not (seen := topology.observe()).is_protected and not request.accept_loss:
+            elif not (seen := self._witnesses.observe()).is_protected and not request.accept_loss:
                 raise CommandRejected(seen.describe_loss(), advice=Message("First run ", suggest("source promote")))
             if not topology.config.source.standby.endpoints:
                 raise CommandRejected("source.standby is missing from the leader's configuration")
@@ -277,7 +281,7 @@ class PromotionRunner:
                         self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
                         self._use_up_borrowed_gtid(old, server)
                     return is_complete
-        seen = self._topology.observe()
+        seen = self._witnesses.observe()
         if not seen.is_protected and not request.accept_loss:
             raise CommandRejected(seen.describe_loss())
         return False

@@ -1,7 +1,7 @@
-"""Keeps a session on the source that shows when its process dies, and when its host stops answering.
+"""Keeps a session on the source that shows when it shuts down, when its process dies, and when its host is lost.
 
-A source that shuts down without a drain may report commits that the cluster lacks. Those are saved if it restarts in
-time, so only a source that is known to have crashed (``crashed_after``) or to have lost its host while it was running
+A source that shuts down without a drain may report commits that the cluster lacks, so it is no longer protected. Only
+one that is known to have crashed (``crashed_after``) or to have lost its host while it was running
 (``host_down_after``) is replaced sooner. Every voter watches, because the leader may be lost together with the source.
 """
 
@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import Refused, ServerError, Stopped
-from kingbus_node.dbserver.managed.crashes import BehindProxy, WatchSession
+from kingbus_node.dbserver.managed.crashes import BehindProxy, ShuttingDown, WatchSession
 from kingbus_node.failover.topology import Topology
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.metadata import Writable
@@ -28,7 +28,7 @@ _RETRY_AFTER_REFUSAL: Final = 30.0  # failed logins can lock an account
 
 
 class SourceWatch(Background):
-    """The thread that keeps this node's session, and tells `Topology` of a crash. Its methods are thread-safe."""
+    """The thread that keeps this node's session, and tells `Topology` how it ends. Its methods are thread-safe."""
 
     def __init__(self, topology: Topology, cluster: Cluster) -> None:
         super().__init__("source-watch", stop_timeout=0)  # a login to a source that hangs must not delay the stop
@@ -78,13 +78,12 @@ class SourceWatch(Background):
         self._retry_at = {source: runtime.monotonic() + _RETRY_AFTER}
         try:
             with self._topology.connections.as_watcher(source, self._topology.settings(), identity) as session:
-                self._topology.note_proxy(None)
                 self._watch(source, session)
         except Stopped:
             pass
         except (BehindProxy, Refused) as error:
             if not self._topology.observe().is_behind_proxy:
-                logger.warning("cannot watch %s, so a failover would get no short wait: %s", source, error)
+                logger.warning("cannot watch %s for a crash or a shutdown: %s", source, error)
             if isinstance(error, BehindProxy):
                 self._topology.note_proxy(source)
             self._lost_at = {}
@@ -93,24 +92,26 @@ class SourceWatch(Background):
             logger.debug("the session that watches %s has ended: %s", source, error)
 
     def _is_wanted(self, source: Address) -> bool:
-        failover = self._topology.config.source.failover
-        has_short_wait = failover.crashed_after is not None or failover.host_down_after is not None
-        if failover.mode != "automatic" or not has_short_wait or self._stopping.is_set():
+        if not self._topology.is_managed or self._stopping.is_set():
             return False
         return self._cluster.is_voter and self._topology.source() == source
 
     def _watch(self, source: Address, session: WatchSession) -> None:
         """Return once the source has crashed. Raises ServerError if the session ends in another way."""
-        self._topology.clear_crash()
-        self._sessions = {source: session}
+        self._topology.note_running(source, is_behind_proxy=bool(session.proxy))
+        self._sessions = {} if session.proxy else {source: session}  # a proxy's host tells nothing of the source's
         self._lost_at = {}
         try:
             session.await_crash(lambda: self._is_wanted(source))
         except Stopped:
             raise
-        except ServerError:
-            self._closed_at = {source: runtime.monotonic()}
-            self._lost_at = {source: runtime.monotonic()}
+        except ServerError as error:
+            if isinstance(error, ShuttingDown):
+                self._topology.note_shutdown(source)
+                logger.info("%s has ended this node's session: it seems to be shutting down", source)
+            if not session.proxy:
+                self._closed_at = {source: runtime.monotonic()}
+                self._lost_at = {source: runtime.monotonic()}
             raise
         else:
             self._lost_at = {source: runtime.monotonic()}

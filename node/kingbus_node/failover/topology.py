@@ -90,6 +90,7 @@ class Topology:
         self._outage: Outage | None = None
         self._host_silence: HostSilence | None = None
         self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
+        self._shutdown_at: dict[Address, float] = {}  # likewise
         self._behind_proxy: Address | None = None  # the source, if its crash cannot be seen
         self._external = ExternalPoll()
         self._comparisons: Mapping[Address, ComparisonAttempt] = {}
@@ -255,6 +256,7 @@ class Topology:
             outage=outage if outage is not None and outage.source == source else None,
             stale_logins=self._stale_logins(),
             crashed_for=self._crashed_for(source, polls.get(source)),
+            is_shut_down=self._is_shut_down(source, polls.get(source)),
             host_silence=silence if silence is not None and silence.source == source else None,
             is_behind_proxy=self._behind_proxy == source,
             external=self._external,
@@ -267,6 +269,10 @@ class Topology:
         if crashed_at is None or poll is None or poll.at > crashed_at:
             return None
         return runtime.monotonic() - crashed_at
+
+    def _is_shut_down(self, source: Address, poll: LastPoll | None) -> bool:
+        shutdown_at = self._shutdown_at.get(source)
+        return shutdown_at is not None and (poll is None or poll.status is None or poll.at < shutdown_at)
 
     def poll_now(self, endpoint: Address) -> None:
         if (monitor := self._monitor) is not None:
@@ -358,16 +364,28 @@ class Topology:
         self._crashed_at = {source: runtime.monotonic()}
         self.poll_now(source)
 
-    def clear_crash(self) -> None:
-        """Forget the last crash, because the source runs again."""
+    def note_shutdown(self, source: Address, seconds_ago: float = 0.0) -> None:
+        """Remember that the source has begun to shut down, and poll it at once."""
+        self._shutdown_at = {source: runtime.monotonic() - seconds_ago}
+        self.poll_now(source)
+
+    def seconds_since_shutdown(self, source: Address) -> float | None:
+        """Return None unless this node knows of a shutdown, and has not watched the source since."""
+        shutdown_at = self._shutdown_at.get(source)
+        return None if shutdown_at is None else runtime.monotonic() - shutdown_at
+
+    def note_running(self, source: Address, *, is_behind_proxy: bool) -> None:
+        """Forget the last crash or shutdown, because this node watches the source again."""
         self._crashed_at = {}
+        self._shutdown_at = {}
+        self._behind_proxy = source if is_behind_proxy else None
 
     def note_host_silence(self, silence: HostSilence | None) -> None:
         """Remember for how long the source's host has sent no packet. None: it answers, or that is not known."""
         self._host_silence = silence
 
-    def note_proxy(self, source: Address | None) -> None:
-        """Remember the source that this node reaches through a proxy. None: it has a direct connection."""
+    def note_proxy(self, source: Address) -> None:
+        """Remember that this node cannot watch the source, because it reaches it through a proxy."""
         self._behind_proxy = source
 
     def note_external(self, poll: ExternalPoll) -> None:

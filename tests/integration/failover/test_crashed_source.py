@@ -1,4 +1,4 @@
-"""A crash gets the wait of `crashed_after`, a lost host that of `host_down_after`, and a shutdown that of `after`."""
+"""A crash gets the wait of `crashed_after`, and a lost host that of `host_down_after`. A shutdown is waited out."""
 
 import os
 import signal
@@ -8,15 +8,17 @@ from contextlib import ExitStack
 import pytest
 from support.failover.crash_proxy import CrashProxy
 from support.failover.plain_restarts import is_watched, restart_source, start_topology, wait_commits, wait_settled
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, CommandRefused, FailoverEnv, send_command
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError, Stopped
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.dbserver.managed.crashes import BehindProxy, watch_session
+from kingbus_node.dbserver.managed.crashes import BehindProxy, ShuttingDown, watch_session
 from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 from kingbus_node.util.addresses import Address
@@ -56,15 +58,15 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
         session = server.value("SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%'")
         server.sql(f"KILL {session}")
 
-    def watch_during(event):
+    def watch_during(event, endpoint=settings.endpoints[0]):
         with ThreadPoolExecutor(1) as threads:
-            watching = threads.submit(await_crash, settings.endpoints[0], lambda: True)
+            watching = threads.submit(await_crash, endpoint, lambda: True)
             wait_until(lambda: is_watched(server, nodes=1), 60, "the statement to run", interval=0.1)
             event()
             return watching.exception(60)
 
     assert isinstance(watch_during(kill_session), ServerError)
-    assert isinstance(watch_during(server.stop), ServerError)
+    assert isinstance(watch_during(server.stop), ShuttingDown)
     server.start()
     assert watch_during(server.kill) is None
     with pytest.raises(Disconnected):
@@ -73,10 +75,49 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
     server.start()
     with pytest.raises(Refused), watch_session(settings.endpoints[0], settings, "server_id:99"):
         pytest.fail("another server is watched")
-    with pytest.raises(BehindProxy):
-        await_crash(Address("127.0.0.1", pool.proxy(server.port).port), lambda: False)
     with pytest.raises(Stopped):  # it is watched through NAT
         await_crash(Address("127.0.0.1", pool.add_proxy(CrashProxy(server)).port), lambda: False)
+
+    proxied = Address("127.0.0.1", pool.proxy(server.port).port)
+    if server.binaries.flavor is Flavor.MARIADB:
+        with pytest.raises(BehindProxy):
+            await_crash(proxied, lambda: False)
+    else:
+        wait_until(lambda: not is_watched(server, nodes=1), 60, "the earlier statement to end", interval=0.1)
+        assert isinstance(watch_during(server.stop, proxied), ShuttingDown)
+        server.start()
+        assert type(watch_during(server.kill, proxied)) is Disconnected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [MYSQL, MARIADB, MYSQL_8_0])
+def test_source_that_shuts_down_while_the_leader_hangs_is_awaited_and_loses_no_commit(release, tmp_path):
+    with ExitStack() as cleanup:
+        topology = start_topology(release, tmp_path, cleanup)
+        source, _ = topology.servers
+        cluster = topology.cluster
+        with Ledger(source.port, APPLICATION, clients=8) as ledger:  # directly, so no proxy ends its sessions
+            wait_commits(ledger)
+            wait_until(lambda: is_watched(source), 60, "the nodes to watch the source", interval=0.1)
+            leader = cluster.wait_leader()
+            others = cluster.followers(leader)
+            leader.pause()
+            source.stop()
+            successor = cluster.wait_leader(among=others)
+
+            def next_failover():
+                return str(successor.status().get("next_failover"))
+
+            wait_until(lambda: "without a drain" in next_failover(), 60, "the refusal", found=next_failover)
+            with pytest.raises(CommandRefused, match="without a drain"):
+                send_command(successor, "POST", "/v1/source/promote", {})
+            leader.resume()
+            source.start()
+            wait_commits(ledger)
+        topology.wait_protected()
+        assert topology.source() is source
+        wait_caught_up(*topology.servers)
+        assert ledger.lost_commits(topology.servers[1]) == []
 
 
 @pytest.mark.parametrize("release", [MARIADB, long(MYSQL), long(MYSQL_8_0), long("mariadb-11.8")])

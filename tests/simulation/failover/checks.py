@@ -16,11 +16,17 @@ class ViolationError(BaseException):
 
 @dataclass
 class Lapse:
-    """A DBA has turned semi-sync off. Only a leader that has seen this can be blamed for a lost commit."""
+    """A DBA has turned semi-sync off, or a shutdown has. A leader can be blamed for a lost commit only if it has seen
+    that, or if most nodes have, and have not restarted since.
+    """
 
     boot: int
     since: float
     seen_in: list = field(default_factory=list)  # the terms
+    witnesses: list = field(default_factory=list)  # the nodes
+
+    def is_known_in(self, term):
+        return term in self.seen_in or sum(not node.process.is_dead for node in self.witnesses) >= 2
 
 
 def _polls_for(node):
@@ -60,7 +66,7 @@ class Checks:
     def _blamed(self):
         """Return the transactions that clients have seen, and that this leader must not lose."""
         term, logged = self._world.raft.term, self._world.raft.transactions
-        return [one for one, lapse in self._shown.items() if one in logged or lapse is None or term in lapse.seen_in]
+        return [one for one, lapse in self._shown.items() if one in logged or lapse is None or lapse.is_known_in(term)]
 
     def _unlogged(self, transactions):
         return ", ".join(str(one) for one in transactions if one not in self._world.raft.transactions)
@@ -80,6 +86,7 @@ class Checks:
             self._accepts_loss, source.skipped = False, []
             for lapse in filter(None, self._shown.values()):
                 lapse.seen_in.clear()
+                lapse.witnesses.clear()
         if world.route is source and last_route is not source and source.has_lost_disk and source.is_up:
             polled = world.leader.controller.topology.observe().poll(source.address).status
             is_known = polled is not None and polled.boot == source.boot
@@ -178,6 +185,7 @@ class Checks:
         world, controller = self._world, self._world.leader.controller
         if (
             world.leader.term is None
+            or not world.leader.is_running
             or controller._protection(controller.topology.observe().for_status()).state != "protected"
         ):
             return False

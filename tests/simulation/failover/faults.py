@@ -1,6 +1,7 @@
 """The faults and commands from which a seed draws. Each runs in a thread of its own, and ends by itself."""
 
 from contextlib import contextmanager
+from functools import partial
 
 from kingbus_node.cluster.filtered_replicas import find_doubt
 
@@ -36,6 +37,28 @@ def crash_server(world, server=None):
         _restart(world, server)
 
 
+def shut_down_source(world):
+    """Stop the source without a drain, often while its leader hangs or stops too. Its waiting commits succeed."""
+    source = world.source
+    watchers = world.network.watchers
+    is_watched = all(
+        one.is_running and one.name in watchers and watchers[one.name].watches(source) for one in world.nodes
+    )
+    if not is_watched or source.is_paused or source.has_lost_disk or world.raft.state.metadata.promotion is not None:
+        return
+    witnesses = list(world.nodes)
+    if fault := world.random.choice((None, pause_node, crash_node)):
+        world.scheduler.spawn(partial(fault, world, world.leader), world.scheduler.outside)
+    lapse = world.checks.begin_lapse(source)
+    if client := source.log_in():
+        source.write(client)
+    source.shut_down()
+    world.disturb(f"{source.name} shuts down without a drain")
+    world.scheduler.sleep(0.1)
+    lapse.witnesses = witnesses
+    _restart(world, source)
+
+
 def lose_server(world):
     """At most one server loses its data, so that there is always a way to go on."""
     if not (server := _server(world)).is_up or any(one.has_lost_disk for one in world.servers):
@@ -68,8 +91,8 @@ def crash_node(world, node=None):
         world.disturb(f"{node.name} starts")
 
 
-def pause_node(world):
-    if (node := _node(world)).is_running:
+def pause_node(world, node=None):
+    if (node := node or _node(world)).is_running:
         node.process.is_paused = True
         world.disturb(f"{node.name} hangs")
         _last(world)
@@ -273,7 +296,7 @@ def describe(config):
 
 
 _REPLICA_FAULTS = (filter_replica, write_on_replica, slow_down_replica, fail_transaction)
-_SERVER_FAULTS = (crash_server, crash_with_lossy_flush, lose_server, cut_network, turn_semi_sync_off)
+_SERVER_FAULTS = (crash_server, shut_down_source, crash_with_lossy_flush, lose_server, cut_network, turn_semi_sync_off)
 CAUSES = (*_SERVER_FAULTS, *_REPLICA_FAULTS, lose_site, lose_site, flap_link, promote, promote, promote, drain)
 """These make the leader act."""
 FAULTS = (*CAUSES, pause_server, crash_node, pause_node, transfer_leadership, transfer_leadership, rejoin, reconfigure)

@@ -13,7 +13,7 @@ from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
-from kingbus_node.dbserver.managed.crashes import BehindProxy
+from kingbus_node.dbserver.managed.crashes import BehindProxy, ShuttingDown
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
@@ -32,6 +32,7 @@ class Network:
         self.cuts = []  # each is a pair of groups of names, between which no packet passes
         self.rejecting = set()  # the names of servers whose firewall resets and refuses the nodes' connections
         self.proxied = set()  # the names of servers that the nodes reach through a proxy
+        self.watchers = {}  # the last `WatchSession` of each node
         self.trouble_rate = 0.0  # the chance that a change arrives late or loses its answer
         self.on_request = lambda _session: None
         self.on_statement = lambda _session, _statement: None
@@ -139,8 +140,10 @@ class WatchSession(Session):
 
     def __init__(self, network, origin, server):
         super().__init__(network, origin, server)
-        if server.name in network.proxied:
-            raise BehindProxy("it sees another port")
+        self.proxy = "it sees another port" if server.name in network.proxied else ""
+        if self.proxy and self.dialect.is_mariadb:
+            raise BehindProxy(self.proxy)
+        network.watchers[origin] = self
         self._heard_at = self._scheduler.now
         self._probe()
 
@@ -163,7 +166,12 @@ class WatchSession(Session):
             if not keep_waiting():
                 raise Stopped("stopped")
         if not self.is_reset:
+            raise ShuttingDown("the server has ended the statement")
+        if self.proxy:
             raise Disconnected("lost the connection")
+
+    def watches(self, server):
+        return self.server is server and self._is_open and not (self._is_closed or self.is_lost)
 
 
 def _upstream(server):

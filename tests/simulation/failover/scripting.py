@@ -128,6 +128,19 @@ class Script(World):
         server.crash()
         self.disturb(f"{server.name} crashes")
 
+    def shut_down_undrained(self, server):
+        """Return the commit that the shutdown has let succeed, and that the log lacks."""
+        self.checks.begin_lapse(server).witnesses = list(self.nodes)
+        client = self.write()
+        last = client.commit
+        server.shut_down()
+        self.disturb(f"{server.name} shuts down without a drain")
+        return last
+
+    def assert_not_replaced(self, source):
+        self.sleep(self.config.source.failover.stalled_after + 5)
+        assert self.source is source
+
     def restart(self, server):
         self.crash(server)
         server.start()

@@ -1,8 +1,11 @@
 """How long the leader waits for a source that has crashed, shuts down or hangs."""
 
+from unittest.mock import patch
+
 import pytest
 
 from kingbus_node.failover.estimate import failover_seconds
+from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.store.metadata import Metadata, Probation
 
 from .scripting import BOTH, simulated
@@ -17,12 +20,46 @@ def test_crashed_source_is_replaced_after_the_short_wait(world):
 
 
 @simulated(BOTH, mode="automatic")
-def test_source_that_has_shut_down_keeps_the_long_wait(world):
+def test_source_that_has_shut_down_is_awaited_with_its_last_commit(world):
     world.set_waits()
-    world.db1.shut_down()
-    world.disturb("db1 shuts down")
-    assert world.seconds_until_replaced(world.db1) > 9
-    assert world.metadata.probation.failovers == 0
+    last = world.shut_down_undrained(world.db1)
+    world.assert_not_replaced(world.db1)
+    assert "without a drain" in str(world.controller.outlook().next_failover.text)
+    assert "without a drain" in world.refusal("source promote")
+    world.db1.start()
+    world.commit()
+    world.wait(lambda: last in world.db2.committed and world.metadata.protected)
+
+
+@simulated(BOTH)
+def test_source_that_has_shut_down_is_replaced_with_accept_loss(world):
+    world.sleep()
+    world.shut_down_undrained(world.db1)
+    world.sleep()
+    world.run("source promote --accept-loss")
+    assert world.route is world.db2
+
+
+@simulated(BOTH)
+def test_leader_that_has_missed_the_shutdown_learns_of_it_from_a_follower(world):
+    world.sleep()
+    world.cut(world.db1.name, [world.leader])
+    world.cut(world.db1.name, [world.db2])
+    with patch.object(OutageWatch, "_hand_over"):
+        world.shut_down_undrained(world.db1)
+        world.sleep(4)
+        assert world.metadata.protected
+        assert "without a drain" in world.refusal("source promote")
+
+
+@simulated(mode="automatic")
+def test_shutdown_of_mysql_is_seen_through_a_proxy(world):
+    world.network.proxied.add(world.db1.name)
+    world.restart(world.db1)
+    world.commit()
+    world.sleep()
+    world.shut_down_undrained(world.db1)
+    world.assert_not_replaced(world.db1)
 
 
 @simulated(mode="automatic")
@@ -33,14 +70,13 @@ def test_crash_keeps_the_long_wait_without_the_setting(world):
 
 
 @simulated(mode="automatic")
-def test_earlier_crash_does_not_shorten_the_wait_after_a_shutdown(world):
+def test_earlier_crash_does_not_hide_a_shutdown(world):
     world.set_waits(crashed_after=5)
     world.restart(world.db1)
     world.commit()
-    world.wait(lambda: not world.db1.waiting)
-    world.db1.shut_down()
-    world.disturb("db1 shuts down")
-    assert world.seconds_until_replaced(world.db1) > 9
+    world.sleep()
+    world.shut_down_undrained(world.db1)
+    world.assert_not_replaced(world.db1)
 
 
 @simulated(mode="automatic")
@@ -77,6 +113,8 @@ def test_candidate_that_hears_nothing_hardly_delays_the_failover_after_a_crash(w
 @simulated(BOTH, mode="automatic")
 def test_source_behind_a_proxy_keeps_the_long_wait_and_status_says_so(world):
     world.network.proxied.add(world.db1.name)
+    world.restart(world.db1)  # the nodes connect again
+    world.commit()
     world.set_waits()
     (warning,) = world.controller.view().warnings
     assert "through a proxy" in warning
@@ -134,6 +172,7 @@ def test_newest_transaction_is_trusted_only_on_a_replica_that_was_seen_without_i
 
 
 @simulated()
-def test_nodes_keep_no_session_at_a_source_that_only_a_command_replaces(world):
-    world.set_waits()
+def test_nodes_keep_no_session_at_a_source_without_failover(world):
+    world.configure(mode="off")
+    world.sleep()
     assert [node.controller.source_watch.host_silence(world.db1.address) for node in world.nodes] == [None] * 3

@@ -62,23 +62,22 @@ def test_frozen_process_on_a_live_host_keeps_the_long_wait(world):
 
 @pytest.mark.parametrize("with_leader", [False, True])
 @simulated(BOTH, mode="automatic")
-def test_shutdown_before_a_power_off_keeps_the_long_wait(world, with_leader):
+def test_power_off_does_not_hide_the_shutdown_before_it(world, with_leader):
     world.set_waits(**NEW_CLUSTER)
-    world.db1.shut_down()
-    world.disturb("db1 shuts down")
+    world.shut_down_undrained(world.db1)
     world.sleep(0.05)
     lose(world, world.db1, *([world.leader] if with_leader else []))
-    assert world.seconds_until_replaced(world.db1) > 9
+    world.assert_not_replaced(world.db1)
 
 
 @simulated(mode="automatic")
-def test_shutdown_that_only_one_voter_has_seen_keeps_the_long_wait(world):
+def test_shutdown_that_only_one_voter_has_seen_prevents_the_failover(world):
     world.set_waits(**NEW_CLUSTER)
     world.cut(world.db1.name, world.nodes[:2])
-    world.db1.shut_down()
+    world.shut_down_undrained(world.db1)
     world.sleep(0.05)
     lose(world, world.db1)
-    assert world.seconds_until_replaced(world.db1) > 9
+    world.assert_not_replaced(world.db1)
 
 
 @simulated(BOTH, mode="automatic")
@@ -172,15 +171,15 @@ def test_crash_that_a_follower_has_seen_counts_once_it_leads(world):
 
 
 @simulated(mode="automatic")
-def test_earlier_crash_does_not_shorten_a_new_leaders_wait_after_a_shutdown(world):
+def test_earlier_crash_does_not_hide_a_shutdown_from_a_new_leader(world):
     world.set_waits(**NEW_CLUSTER | {"crashed_after": 5})
     world.restart(world.db1)
     world.commit()
     world.sleep(0.5)
     world.wait(lambda: not world.db1.waiting)
     lose_node(world, world.leader)
-    world.db1.shut_down()
-    assert world.seconds_until_replaced(world.db1) > 9
+    world.shut_down_undrained(world.db1)
+    world.assert_not_replaced(world.db1)
 
 
 @simulated(mode="automatic")

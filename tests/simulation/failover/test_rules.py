@@ -18,6 +18,7 @@ from kingbus_node.failover.topology import Topology
 
 from . import reader
 from .checks import NOTICED_WITHIN
+from .dba import run_command
 from .scenario import run_world
 from .scripting import Script
 from .world import configuration
@@ -111,6 +112,14 @@ def former_source_returns_with_waiting_clients(world):
     world.run("source promote")
     world.heal()
     world.sleep(NOTICED_WITHIN + 1)
+
+
+@violates("lacks", (Observation, "has_stopped_undrained", False))
+def source_shuts_down_without_a_drain(world):
+    world.sleep()
+    world.shut_down_undrained(world.db1)
+    world.sleep()
+    run_command(world, "source promote")
 
 
 @violates("lacks", (Observation, "is_protected", True))

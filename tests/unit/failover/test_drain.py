@@ -126,7 +126,7 @@ def test_promotion_ends_if_its_target_is_drained_at_the_last_moment():
         raise ServerDrained("drained")
 
     leader.server.status, leader.server.enable_semi_sync, leader.server.make_writable = DRAINED, bool, refuse
-    PromotionRunner(leader, leader.ingest, None).run(leader.term, request, progress)
+    PromotionRunner(leader, leader.ingest, None, leader).run(leader.term, request, progress)
     assert (leader.metadata.promotion, leader.metadata.writable, progress.writable_at) == (None, False, None)
 
 

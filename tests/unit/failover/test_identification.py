@@ -109,7 +109,9 @@ def test_nothing_is_promoted_or_rewound_before_the_log_has_read_a_source():
     with pytest.raises(CommandRejected, match="has read nothing"):
         check_rejoin(leader, DB2, MYSQL.identity.key, "2")
     with pytest.raises(CommandRejected):
-        PromotionRunner(leader, None, None)._await_applied(leader.term, PROMOTION, leader.server, Progress(), None)
+        PromotionRunner(leader, None, None, leader)._await_applied(
+            leader.term, PROMOTION, leader.server, Progress(), None
+        )
 
 
 def test_replica_is_managed_with_an_unknown_lag_before_the_log_has_read_a_source():

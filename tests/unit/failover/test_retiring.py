@@ -34,7 +34,7 @@ def test_promotion_of_a_retired_server_is_cancelled():
     request, progress = Promotion(1, str(DB2), str(DB1)), Progress()
     leader = Leader({DB1: source_status(), DB2: replica_status()}, metadata=Metadata.promotion.to(request))
     retire_candidates(leader)
-    PromotionRunner(leader, leader.ingest, None).run(leader.term, request, progress)
+    PromotionRunner(leader, leader.ingest, None, leader).run(leader.term, request, progress)
     assert isinstance(progress.error, CommandRejected)
     assert (leader.metadata.promotion, leader.source(), leader.server.changes) == (None, DB1, [])
 

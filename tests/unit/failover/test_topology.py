@@ -94,7 +94,7 @@ def test_promotion_tries_a_source_again_whose_last_poll_failed(error):
     """Otherwise one lost poll would turn a switchover into a failover."""
     leader = Leader({DB1: LastPoll(source_status(), "timed out")})
     leader.connect_error = error
-    runner = PromotionRunner(leader, leader.ingest, None)
+    runner = PromotionRunner(leader, leader.ingest, None, leader)
     old = runner._connect_old_source(Promotion(1, str(DB2), str(DB1)), DB1)
     assert old is (None if error else leader.server)
 

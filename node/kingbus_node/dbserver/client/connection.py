@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -319,12 +320,16 @@ class _Client(Connection):
         return bool(poll.poll(timeout * 1000))
 
     def is_reset(self) -> bool:
-        """Return whether a readable socket has been reset, rather than having data or an orderly end."""
+        """Return whether a readable socket has been reset, rather than having data or an orderly end. Raises
+        Disconnected if it has failed in another way, as by a timeout.
+        """
         try:
             if self._sock is not None:
                 socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # below TLS, which may report both ends alike
+        except ConnectionResetError:
+            return True
         except OSError as error:
-            return isinstance(error, ConnectionResetError)
+            raise Disconnected("the connection is lost", cause=error) from error
         return False
 
     def read_reply(self) -> None:
@@ -447,6 +452,15 @@ class Interrupter:
             if self._socket is not None:
                 self._socket.close()
                 self._socket = None
+
+
+class Ending(Enum):
+    """How a statement of `ServerConnection.watch_statement` has ended."""
+
+    SUCCESS = auto()
+    ERROR = auto()  # from the server
+    CLOSE = auto()  # the other side has closed the connection in order, without a reply
+    RESET = auto()
 
 
 class ServerConnection(Queries):
@@ -661,24 +675,26 @@ class ServerConnection(Queries):
         except pymysql.err.MySQLError as error:
             raise _translate_error(error, "a command failed") from error
 
-    def is_reset_during(self, sql: str, keep_waiting: Callable[[], bool]) -> bool:
-        """Run a statement that has no result, and return whether the connection was reset before the reply. Meanwhile
-        the first byte of the next command lies unread in the server's socket. Raises Stopped unless `keep_waiting`.
-        There is no timeout.
+    def watch_statement(self, sql: str, keep_waiting: Callable[[], bool]) -> Ending:
+        """Run a statement that has no result, and return how it has ended. Meanwhile the first byte of the next
+        command lies unread in the server's socket. Raises Stopped unless `keep_waiting`. There is no timeout.
         """
         client = self._client
         try:
             client.send_query(sql.encode())
             client.begin_command()
-            while not client.is_readable(_WAIT_INTERVAL):
-                if not keep_waiting():
-                    raise Stopped("stopped while waiting for a statement")
-            if client.is_reset():
-                return True
-            client.read_reply()
         except pymysql.err.MySQLError as error:
             raise _statement_error(error) from error
-        return False
+        while not client.is_readable(_WAIT_INTERVAL):
+            if not keep_waiting():
+                raise Stopped("stopped while waiting for a statement")
+        if client.is_reset():
+            return Ending.RESET
+        try:
+            client.read_reply()
+        except pymysql.err.MySQLError as error:
+            return Ending.CLOSE if getattr(error, "sqlstate", None) is None else Ending.ERROR
+        return Ending.SUCCESS
 
     def probe_host(self) -> None:
         """Start the probes that `host_silence` needs."""
