@@ -63,6 +63,7 @@ kingbus source errant dismiss 5f0c3a9e41b7
 kingbus source errant fetch 5f0c3a9e41b7 --file errant.binlog
 kingbus source errant list
 kingbus source hand-over --dry-run
+kingbus source install-hook db1:3306 db2:3306
 kingbus source install-plugin db1:3306 clone
 kingbus source prepare db1:3306 --candidate db2:3306
 kingbus source primary

@@ -12,6 +12,7 @@ from kingbus_node.api.failover import Candidate, LastPromotion, Primary, Promoti
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
+from kingbus_node.cli.drain.install_hook import install_hook
 from kingbus_node.cli.install_plugin import install_plugin
 from kingbus_node.cli.options import all_of
 from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text, utc
@@ -287,6 +288,7 @@ source.add_command(hand_over)
 source.add_command(drain_server)
 source.add_command(rejoin_source)
 source.add_command(errant)
+source.add_command(install_hook)
 source.add_command(install_plugin)
 source.add_command(restore_accounts)
 _readmit = copy.copy(rejoin_source)  # the former name of the command

@@ -100,10 +100,10 @@ def test_source_that_shuts_down_while_the_leader_hangs_is_awaited_and_loses_no_c
             wait_commits(ledger)
             wait_until(lambda: is_watched(source), 60, "the nodes to watch the source", interval=0.1)
             leader = cluster.wait_leader()
-            others = cluster.followers(leader)
-            leader.pause()
+            os.kill(leader.pid, signal.SIGSTOP)
+            cleanup.callback(os.kill, leader.pid, signal.SIGCONT)
             source.stop()
-            successor = cluster.wait_leader(among=others)
+            successor = cluster.wait_leader(among=[node for node in cluster.nodes if node is not leader])
 
             def next_failover():
                 return str(successor.status().get("next_failover"))
@@ -111,7 +111,7 @@ def test_source_that_shuts_down_while_the_leader_hangs_is_awaited_and_loses_no_c
             wait_until(lambda: "without a drain" in next_failover(), 60, "the refusal", found=next_failover)
             with pytest.raises(CommandRefused, match="without a drain"):
                 send_command(successor, "POST", "/v1/source/promote", {})
-            leader.resume()
+            os.kill(leader.pid, signal.SIGCONT)
             source.start()
             wait_commits(ledger)
         topology.wait_protected()

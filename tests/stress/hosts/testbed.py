@@ -111,9 +111,8 @@ class Testbed:
             self.log(f"following {SITES_PAGE}")
             self.dba_with_restarts(documented(SITES_PAGE, "kingbus source prepare"))
             self.dba(documented(SITES_PAGE, "kingbus setup"))
-        hook = documented("docs/tasks/stop-a-database-server.md", "--print hook")
         for server in self.servers:
-            server.host.run(hook.replace("mysql.service", server.unit))
+            server.host.run(f"systemctl show -p ExecStop {server.unit} | grep kingbus-drain")  # from install.sh
         haproxy = documented("docs/tasks/route-applications-to-the-source.md", "haproxy -c")
         for app in self.apps:
             if app is not self.app:

@@ -137,7 +137,7 @@ getent() { return 2; }
 pip() { :; }
 systemctl() {
   [ "$1" = daemon-reload ] && return
-  case "$*" in *.timer) echo "$*" >> timers; return;; esac
+  case "$*" in *.timer) echo "$*" >> timers; return;; *mysql*.service | *mariadb.service) return 3;; esac
   if [ "$1" = start -o "$1" = enable -o "$1" = is-active ] && kill -0 $(cat pid 2>/dev/null) 2>/dev/null; then
     echo active
     return

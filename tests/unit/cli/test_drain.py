@@ -2,6 +2,7 @@
 
 import configparser
 import os
+import re
 import shlex
 import shutil
 
@@ -9,7 +10,6 @@ import pytest
 import yaml
 from click.testing import CliRunner
 from support.commands import run
-from support.paths import ROOT
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import NoResponseError
@@ -44,7 +44,7 @@ def test_drop_in_runs_the_installed_hook_as_root_while_the_network_and_the_node_
     assert unit["Unit"]["After"].split() == ["network-online.target", UNIT]
     prefix, (*shell, hook) = unit["Service"]["ExecStop"][:2], shlex.split(unit["Service"]["ExecStop"][2:])
     assert prefix == "-+"
-    assert f"--print hook > {hook}\n" in (ROOT / "docs/tasks/stop-a-database-server.md").read_text()
+    assert f"cat > {hook} <<" in printed("install")
 
     (tmp_path / "hook").write_text(printed("hook"))  # not executable, as the manual leaves it
     (client := tmp_path / "mysql").write_text(f'#!/bin/sh\necho "$HOME" > {tmp_path}/home\ngrep VERSION\nexit 0\n')
@@ -139,3 +139,22 @@ def test_hook_logs_in_as_root_if_the_image_allows_an_empty_password(tmp_path):
     environment = {"PATH": os.defpath, "KINGBUS_DRAIN_CLIENT": str(client)}
     assert "cannot log in" in run("sh", "-c", printed("hook"), env=environment, check=False).stderr
     assert run("sh", "-c", printed("hook"), env=environment | {"MYSQL_ALLOW_EMPTY_PASSWORD": "yes"}).stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("active", "port", "refusal"),
+    [("mariadb", "3306", ""), ("none", "3306", "runs none"), ("mysql", "3307", "not 3306"), ("mysql", "", "log in")],
+)
+def test_installer_writes_both_files_only_for_the_named_server(tmp_path, active, port, refusal):
+    """`make hosts` runs it with systemd."""
+    programs = {"systemctl": f'[ "$2" = {active}.service -o $1 = daemon-reload ]', "mariadb": f"echo {port} | grep ."}
+    for name, text in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    script = re.sub(r"(mkdir -p|sbin|cat >) /", rf"\1 {tmp_path}/", printed("install"))
+
+    done = run("sh", "-c", script, "install", "3306", env={"PATH": f"{tmp_path}:{os.defpath}"}, check=False)
+
+    assert (done.returncode, refusal in done.stderr) == (int(bool(refusal)), True)
+    written = {file.name: file.read_text() for file in tmp_path.rglob("kingbus-drain*")}
+    assert written == ({} if refusal else {"kingbus-drain": printed("hook"), "kingbus-drain.conf": printed("systemd")})

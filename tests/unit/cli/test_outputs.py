@@ -143,7 +143,7 @@ def test_primary_advises_the_shutdown_hook_once_with_failover_and_not_in_json(ur
     managed = replace(orders.primary(), managed=True)
     monkeypatch.setattr(FakeCommands, "primary", lambda _: managed)
     code, _, err = run(url, "source", "primary")
-    assert (code, err.count("source drain --print systemd")) == (0, 1)
+    assert (code, err.count("source install-hook")) == (0, 1)
     assert run(url, "source", "primary", "-o", "json")[2] == ""
 
 

@@ -31,6 +31,7 @@ _STATES: Final = {
 
 _HOOK_FILES: Final = {
     "hook": "hook.sh",
+    "install": "install.sh",
     "systemd": "systemd.conf",
     "kubernetes": "kubernetes.yaml",
     "upgrade": "upgrade.cnf",
@@ -40,10 +41,12 @@ _SCRIPT_INDENT: Final = " " * 20
 
 
 def render_hook(name: str) -> str:
-    """Return the shutdown hook, a snippet that runs it, or the options for a package upgrade."""
+    """Return the shutdown hook, its installer, a snippet that runs it, or the options for a package upgrade."""
     text = resources.files(__package__).joinpath(_HOOK_FILES[name]).read_text(encoding="utf-8")
     if name == "kubernetes":
         return text.replace(_SCRIPT_INDENT + _SCRIPT, textwrap.indent(render_hook("hook"), _SCRIPT_INDENT))
+    if name == "install":
+        return text.replace("DROP_IN\n", render_hook("systemd")).replace("HOOK\n", render_hook("hook"))
     return text
 
 
@@ -60,8 +63,8 @@ def render_hook(name: str) -> str:
     "printed",
     type=click.Choice(list(_HOOK_FILES)),
     help="Drain nothing, and print a file that automates draining. `hook` is a shell script that drains the server at "
-    "shutdown. `systemd` and `kubernetes` are snippets that run that script. `upgrade` is a MySQL option file for "
-    "upgrades of Debian's mysql-server package.",
+    "shutdown, and `install` is one that installs it for systemd. `systemd` and `kubernetes` are snippets that run the "
+    "hook. `upgrade` is a MySQL option file for upgrades of Debian's mysql-server package.",
 )
 @click.option(
     "--wait",

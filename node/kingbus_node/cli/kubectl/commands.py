@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import LOCAL_COMMANDS, Suggestion
+from kingbus_node.util.suggestions import LOCAL_COMMANDS, Suggestion, mention
 
 HELP: Final = """\
 commands:
@@ -57,6 +57,7 @@ UNSUPPORTED: Final[Mapping[str, Text]] = {
     "config apply": f"the operator writes the nodes' files. Change the BinlogCluster instead: {_EDIT}",
     "members add": _EDIT_SPEC,
     "members remove": _EDIT_SPEC,
+    "source install-hook": Message("this is for hosts. For pods, see ", mention("source drain --print kubernetes")),
     "source set": _EDIT_SPEC,
 }
 """Commands that do not apply to a BinlogCluster, each with its alternative."""

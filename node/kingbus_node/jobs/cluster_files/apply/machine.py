@@ -97,7 +97,7 @@ class Inspection:
 
 
 class Machine:
-    """A node's host, reached by SSH, or by sudo if it `is_local`. Methods raise MachineError."""
+    """A host, reached by SSH, or by sudo if it `is_local`. Methods raise MachineError."""
 
     def __init__(self, host: str, *, is_local: bool) -> None:
         self._host = host
@@ -180,6 +180,9 @@ done"""
         if any(unit in names for unit in BACKUP_UNITS):
             lines += [f"systemctl enable {BACKUP_TIMER}", f"systemctl restart {BACKUP_TIMER}"]
         self._run("\n".join(lines))
+
+    def run_script(self, script: str, *arguments: str) -> None:
+        self._run(f"set -- {shlex.join(arguments)}\n{script}")
 
     def start(self) -> None:
         self._start("enable --now")

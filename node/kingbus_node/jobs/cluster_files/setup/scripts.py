@@ -70,6 +70,13 @@ def _url(files: ClusterFiles, host: str) -> str:
     return f"{'http' if admin.tls.cert is None else 'https'}://{Address(host, admin.listen.port)}"
 
 
+def _install_hooks(shared: SharedSettings) -> str:
+    """Return the command that gives the database hosts the shutdown hook. It says what to do for the others."""
+    if shared.source.failover.mode == "off":
+        return ""
+    return f"kingbus source install-hook {shlex.join(map(str, shared.source.servers))} || true\n"
+
+
 def _ending(files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], shared: SharedSettings) -> str:
     """Return the commands that follow the start of the nodes: form the cluster or join it, wait, and show status."""
     text = ""
@@ -105,11 +112,13 @@ class Scripts:
             "started": shlex.join(_url(files, host) for host in hosts),
         }
         self._ending = _ending(files, known, hosts, shared)
+        self._hooks = "" if known else _install_hooks(shared)
 
     def write(self) -> None:
         """Write the file that points the CLI at the nodes, and the script that installs and starts them."""
         write_environment(self._files)
-        write_private(self.script, ((_HEAD + _APPLY).format(**self._values) + self._ending).encode(), 0o700)
+        text = (_HEAD + _APPLY).format(**self._values) + self._hooks + self._ending
+        write_private(self.script, text.encode(), 0o700)
 
     def trial(self) -> str:
         """Return the commands that run all nodes as jobs of the user's shell."""
