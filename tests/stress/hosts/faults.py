@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from enum import Enum, auto
+from functools import partial
 from typing import NamedTuple
 
 import pymysql
@@ -88,6 +89,29 @@ def _source_stays_down(this: Round) -> None:
     source.kill()
     this.wait_failover()
     source.host.run(f"systemctl start {source.unit}")
+
+
+def _source_is_stopped(this: Round, *, has_hook: bool, with_leader: bool) -> None:
+    """systemd stops the server, as before a reboot. Without the hook, Kingbus must wait for its return."""
+    source = this.source
+    drop_in = f"/etc/systemd/system/{source.unit}.d/kingbus-drain.conf"
+    if not has_hook:
+        source.host.run(f"mv {drop_in} {drop_in}.off; systemctl daemon-reload")
+    with ThreadPoolExecutor() as threads:
+        leader_stops = threads.submit(this.leader.run, "systemctl stop kingbus" if with_leader else "true")
+        source.host.run(f"systemctl stop {source.unit}")
+        leader_stops.result()
+    if has_hook:
+        this.wait_failover()
+    else:
+        time.sleep(_OUTAGE)
+        source.host.run(f"mv {drop_in}.off {drop_in}; systemctl daemon-reload")
+    this.leader.run("systemctl start kingbus")
+    source.host.run(f"systemctl start {source.unit}")
+
+
+def _stopped(outcome: Outcome, limit: float, *, has_hook: bool, with_leader: bool) -> Fault:
+    return Fault(partial(_source_is_stopped, has_hook=has_hook, with_leader=with_leader), outcome, limit)
 
 
 def _source_goes_silent(this: Round) -> None:
@@ -202,6 +226,10 @@ FAULTS: Mapping[str, Fault] = {
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
     "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True),
     "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, AFTER + 3),
+    "stopped": _stopped(Outcome.FAILOVER, 3, has_hook=True, with_leader=False),
+    "stopped-with-leader": _stopped(Outcome.FAILOVER, 6, has_hook=True, with_leader=True),
+    "undrained": _stopped(Outcome.SOURCE_STAYS, _OUTAGE + 30, has_hook=False, with_leader=False),
+    "undrained-with-leader": _stopped(Outcome.SOURCE_STAYS, _OUTAGE + 30, has_hook=False, with_leader=True),
     "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
     "source-and-leader-silent": Fault(
         _source_and_leader_go_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True
