@@ -399,7 +399,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "bytes": "The size of the file.",
         "archive": "The URL of the archive that has the file; null if the nodes have it.",
         "nodes": "The nodes that have the file.",
-        "dismissed": "Whether an administrator has ended the alert about it.",
+        "dismissed": "Whether an administrator has applied or dismissed it.",
+        "may_be_seen": "Whether a client may have seen one of the transactions succeed.",
     },
     "ServerHealth": {
         "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.cluster import Health, HealthState, Member, Status
-from kingbus_node.api.failover import ServerHealth
+from kingbus_node.api.failover import SavedErrant, ServerHealth
 from kingbus_node.api.findings import Finding, StatusProblem, merge, problems_of, shorten, summarize
 from kingbus_node.api.placement import Placement
 from kingbus_node.api.problem_codes import ProblemCode
@@ -168,8 +168,24 @@ def _leader_problems(status: Status) -> Iterator[StatusProblem]:
     yield from _member_problems(status.members)
     others = [server for server in status.servers if server not in causes]
     yield from _server_problems(others, is_protected=is_protected)
+    yield from _undone_commit_problems(status.saved_errant)
     yield from _purge_problems(status.servers)
     yield from _binlog_problems(status)
+
+
+def _undone_commit_problems(saved: Sequence[SavedErrant]) -> Iterator[StatusProblem]:
+    """Yield the oldest file that waits, since a later one may build on it."""
+    if (oldest := next((one for one in saved if one.awaits_decision), None)) is None:
+        return
+    fetch = suggest("source errant fetch", oldest.id)
+    apply = suggest("source errant apply", oldest.id)
+    dismiss = suggest("source errant dismiss", oldest.id)
+    yield StatusProblem(
+        ProblemCode.COMMITS_UNDONE,
+        f"the source lacks commits that clients of {oldest.server} may have seen succeed",
+        oldest.gtids,
+        Message("Read them with ", fetch, ". Then run ", apply, ", or ", dismiss),
+    )
 
 
 def _late_commit_problems(status: Status) -> Iterator[StatusProblem]:

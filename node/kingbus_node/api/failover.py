@@ -225,3 +225,8 @@ class SavedErrant:
     archive: str | None
     nodes: Sequence[str]
     dismissed: bool = False
+    may_be_seen: bool = field(default=False, metadata={"sparse": True})
+
+    @property
+    def awaits_decision(self) -> bool:
+        return self.may_be_seen and not self.dismissed

@@ -121,6 +121,8 @@ class ProblemCode(StrEnum):
     """The automatic rejoin of a former source is waiting or running, has failed, or was refused."""
     SERVER_ERRANT = auto()
     """A managed server has errant transactions."""
+    COMMITS_UNDONE = auto()
+    """A rewind has undone commits that clients may have seen succeed, and nobody has applied or dismissed them."""
     SERVER_DETACHED = auto()
     """A managed server is not a replica."""
     SERVER_CANNOT_REJOIN = auto()

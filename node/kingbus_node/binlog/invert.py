@@ -5,7 +5,7 @@
    and no unique key is violated on the way.
 3. The inverse has the columns that both images of the original have. It is exact only if the server derives all the
    others: MariaDB 11.8 leaves generated columns out of updates and deletes, even with binlog_row_image = FULL.
-4. The inverse turns foreign keys off, because they would act on rows that the original did not change.
+4. By default, the inverse turns foreign keys off, because they would act on rows that the original did not change.
 5. An update's inverse may have fewer columns: a key by which the server finds the row, and the columns to set.
 
 `rows` describes the layout. Events are taken without their checksums. The functions raise BinlogError.
@@ -190,7 +190,13 @@ def _image(table: MappedTable, cells: Sequence[Cell]) -> bytes:
 
 
 def inverse_events(
-    changes: Sequence[RowChange | RowRun], flavor: Flavor, *, checksum: bool, size: int, timestamp: int = 0
+    changes: Sequence[RowChange | RowRun],
+    flavor: Flavor,
+    *,
+    checksum: bool,
+    size: int,
+    timestamp: int = 0,
+    checks_foreign_keys: bool = False,
 ) -> Iterator[bytes]:
     """Yield the events that undo `changes`, which are oldest first. Each item is a whole statement: a TABLE_MAP and
     one row event, which has at most `size` bytes of images, or else a single row.
@@ -200,7 +206,7 @@ def inverse_events(
     event = partial(make_event, server_id=1, checksum=checksum, timestamp=timestamp)
     for (table, after_table, kind), alike in groupby(reversed(changes), attrgetter("table", "after_table", "kind")):
         described = [after_table or table, table] if kind is ChangeKind.UPDATE else [table]
-        head = _rows_head(described, flavor)
+        head = _rows_head(described, flavor, STATEMENT_END | (0 if checks_foreign_keys else _NO_FOREIGN_KEY_CHECKS))
         table_map = event(_E.TABLE_MAP, _table_map(table, flavor))
         for images in joined([row for change in alike for row in _inverse_rows(change)], size):
             yield table_map + event(_INVERSE_TYPES[flavor][list(ChangeKind).index(kind)], head + images)
@@ -229,9 +235,8 @@ def _table_map(table: MappedTable, flavor: Flavor) -> bytes:
     return _TABLE_NUMBER + flags.to_bytes(2, "little") + table.definition
 
 
-def _rows_head(images: Sequence[MappedTable], flavor: Flavor) -> bytes:
+def _rows_head(images: Sequence[MappedTable], flavor: Flavor, flags: int) -> bytes:
     """Return the body of a row event up to its rows, given the columns of each image of a row."""
-    flags = STATEMENT_END | _NO_FOREIGN_KEY_CHECKS
     extra = b"\x02\0" if flavor is Flavor.MYSQL else b""  # none: the original's names the partitions of the original
     width = len(images[0].map.columns)
     bitmaps = (sum(1 << index for index, _ in table.columns).to_bytes((width + 7) // 8, "little") for table in images)

@@ -59,6 +59,7 @@ kingbus replicas verify db3:3306 --table 'shop.*'
 kingbus restore --config /etc/kingbus/kingbus.yaml --into new:3306 --until '2026-12-15 14:03:07'
 kingbus setup
 kingbus source drain db1:3306
+kingbus source errant apply 5f0c3a9e41b7
 kingbus source errant dismiss 5f0c3a9e41b7
 kingbus source errant fetch 5f0c3a9e41b7 --file errant.binlog
 kingbus source errant list

@@ -1,17 +1,23 @@
 """``kingbus source errant``: the errant transactions that automatic rewinds have saved."""
 
 import hashlib
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 import click
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.binlogs.criteria import source_option
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.options import FILE
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import FILE, defaults_file_option
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text, utc
 from kingbus_node.cli.status import saved_where
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -20,7 +26,7 @@ _CHUNK = 1 << 20
 
 @click.group("errant")
 def errant() -> None:
-    """List, fetch and dismiss the errant transactions that Kingbus has automatically undone on former sources.
+    """List, fetch, apply and dismiss the errant transactions that Kingbus has automatically undone on former sources.
 
     After a failover, the former source may have transactions that the new source lacks. With source.failover.rejoin set
     to rewind, Kingbus saves them to a file for you to review, and undoes them.
@@ -49,23 +55,50 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
     """Download saved errant transactions as a binlog file, which `mysqlbinlog --verbose` reads."""
     with client.download_errant(file_id) as read:
         path = path or Path(f"errant-{file_id}.binlog")
-        digest = hashlib.sha256()
         try:
             with whole_file(path, replace=path.is_file() and _has_id(path, file_id)) as file:
-                for chunk in iter(partial(read, _CHUNK), b""):
-                    digest.update(chunk)
-                    file.write(chunk)
-                if not digest.hexdigest().startswith(file_id):
-                    raise click.ClickException("the downloaded file is incomplete or damaged: try again")
+                file.writelines(_checked_chunks(read, file_id))
         except OSError as error:
             raise click.ClickException(f"cannot write {path}: {error.strerror}. Name another with --file") from error
     print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(path)}.")
+
+
+def _checked_chunks(read: Callable[[int], bytes], file_id: str) -> Iterator[bytes]:
+    """Yield a download, and raise ClickException at its end unless it is whole."""
+    digest = hashlib.sha256()
+    for chunk in iter(partial(read, _CHUNK), b""):
+        digest.update(chunk)
+        yield chunk
+    if not digest.hexdigest().startswith(file_id):
+        raise click.ClickException("the downloaded file is incomplete or damaged: try again")
 
 
 def _has_id(path: Path, file_id: str) -> bool:
     """Return whether a file is an earlier download of these transactions. An ID is the start of their SHA-256."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest().startswith(file_id)
+
+
+@errant.command("apply")
+@click.argument("file_id", metavar="ID")
+@source_option
+@defaults_file_option
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@output_option
+@with_client
+@with_job
+def apply_errant(job: JobOptions, form: Format, file_id: str, source: Address | None) -> None:
+    """Commit saved errant transactions on the source, as one new transaction, and dismiss them.
+
+    Nothing is applied if one of their rows has changed since, or if a foreign key forbids a change or would cascade it.
+    """
+    with needs_node_extra():
+        from kingbus_node.jobs.recovery.rewind.reapply import apply_saved
+    with job.client.download_errant(file_id) as read, job.running(again="Run the same command again") as context:
+        rows = apply_saved(context, file_id, _checked_chunks(read, file_id), source)
+    job.client.dismiss_errant(file_id)
+    said = f"Applied {counted(rows, 'row change')}." if rows else "The source already has these rows."
+    print_result({"id": file_id, "rows": rows}, form, said)
 
 
 @errant.command("dismiss")
@@ -76,7 +109,7 @@ def _has_id(path: Path, file_id: str) -> bool:
 @output_option
 @with_client
 def dismiss_errant(client: AdminClient, form: Format, file_ids: tuple[str, ...], dismiss_all: bool) -> None:
-    """Mark saved errant transactions as reviewed, which clears their alert and status line.
+    """Give up saved errant transactions, which clears their alert and their lines in status.
 
     They can still be fetched afterwards.
     """

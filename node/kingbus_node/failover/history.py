@@ -9,11 +9,13 @@ from textwrap import shorten
 from typing import Final
 
 from kingbus_node.api.failover import AutomaticRejoin, LastFailover, LastPromotion, RejoinState
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.faults import Fault, Kind, probation_changes
 from kingbus_node.failover.observation import Observation
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, StoredFailover
+from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
@@ -133,6 +135,16 @@ def rejoined_state(metadata: Metadata, server: Address) -> RejoinState:
     record = metadata.rejoins[str(server)]
     was_saved = any((one.server, one.promotion) == (str(server), record.promotion) for one in metadata.saved_errant)
     return RejoinState.REWOUND if was_saved and record.state is not RejoinState.REFUSED else RejoinState.REJOINED
+
+
+def may_have_seen_errant(state: LogState, promotion: int) -> bool:
+    """Return whether clients may have seen errant transactions succeed on the source that a promotion has replaced.
+
+    MariaDB reports a waiting commit as a success after KILL QUERY, and neither its binlog nor a counter shows that.
+    """
+    failovers = (state.metadata.last_failover, state.metadata.next_failover)
+    was_protected = any(one is not None and one.number == promotion and one.protected for one in failovers)
+    return state.flavor is not Flavor.MYSQL or not was_protected
 
 
 def _stored_failover(metadata: Metadata, source: str) -> StoredFailover | None:

@@ -11,6 +11,7 @@ from enum import StrEnum
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.failover.lost_region import errant_in_log, restart_gtids
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import why_no_failover
 from kingbus_node.util.addresses import Address
@@ -24,6 +25,7 @@ class Hold(StrEnum):
     NOT_OURS = "it is neither the source nor a replica of the cluster"
     COMMAND = "a Kingbus command is changing it, or was interrupted"
     NOT_IN_LOG = "the cluster lacks transactions of its oldest file"
+    NOT_TAKEN_OVER = "the other cluster has taken over without transactions of its oldest file"
     NEWEST = "its oldest file has the last transaction that it shares with the cluster"
 
 
@@ -65,6 +67,9 @@ def why_held(seen: Observation, endpoint: Address, logged: ExecutedSet | None) -
         return Hold.COMMAND
     if compare(logged, seen.state).errant():
         return Hold.NOT_IN_LOG
+    found = seen.external.found
+    if found is not None and errant_in_log(seen, found) and compare(logged, restart_gtids(seen, found)).errant():
+        return Hold.NOT_TAKEN_OVER  # the rewind after ``hand-over --accept-loss`` needs them
     # On MariaDB, only a transaction that both have proves that a server's GTIDs mean the log's history.
     if logged.covers(compare(status.gtids, seen.state).without_errant().executed):
         return Hold.NEWEST

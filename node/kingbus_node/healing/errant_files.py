@@ -65,7 +65,8 @@ def with_saved(metadata: Metadata, saved: SavedErrant) -> Changes:
 
 
 def without_expired(metadata: Metadata, now: float) -> Changes:
-    return Metadata.saved_errant.to([one for one in metadata.saved_errant if now - one.time < MAX_AGE])
+    kept = [one for one in metadata.saved_errant if now - one.time < MAX_AGE or one.awaits_decision]
+    return Metadata.saved_errant.to(kept)
 
 
 def with_dismissed(metadata: Metadata, file_id: str) -> Changes:

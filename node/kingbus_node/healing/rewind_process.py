@@ -10,6 +10,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import admin_settings
+from kingbus_node.failover.history import may_have_seen_errant
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure, is_taken_over
 from kingbus_node.failover.topology import Topology
@@ -122,6 +123,7 @@ class RewindProcess(JobRunner):
             bytes=size,
             archive=archive,
             nodes=nodes,
+            may_be_seen=may_have_seen_errant(self._topology.state, self._promotion),
         )
         self._topology.record(self._term, lambda metadata: with_saved(metadata, saved))
         return file_id

@@ -90,7 +90,7 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [MYSQL, MARIADB, MYSQL_8_0])
+@pytest.mark.parametrize("release", [MYSQL, MARIADB, long(MYSQL_8_0)])
 def test_source_that_shuts_down_while_the_leader_hangs_is_awaited_and_loses_no_commit(release, tmp_path):
     with ExitStack() as cleanup:
         topology = start_topology(release, tmp_path, cleanup)

@@ -133,6 +133,7 @@ def test_rewind_outlasts_its_leader_and_undoes_only_what_a_majority_has_saved(be
     first.start()
     (saved,) = wait_until(lambda: first.status(local=True)["saved_errant"], 60, "the former leader to catch up")
     assert (saved["server"], saved["transactions"], saved["archive"]) == (stage.name(old), 1, None)
+    assert saved.get("may_be_seen", False) == (release == MARIADB)
     assert saved["nodes"] == sorted(node.name for node in (second, third))
     file, alert = tmp_path / "errant.binlog", f'kingbus_saved_errant_transactions{{id="{saved["id"]}",place="nodes"}} 1'
     next((second.data / "errant").glob("*.binlog")).write_bytes(b"damaged")

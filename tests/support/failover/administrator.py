@@ -24,6 +24,7 @@ from support.nodes.processes import ClusterProcess
 
 _NOT_FOLLOWED = re.compile(
     r"^(status|source (primary|show))|\blist\b"  # these only show something
+    r"|^source errant (fetch|apply)"  # the ledger checks that no successful commit was undone
     r"|--accept-|--discard-|--force"  # these give up data
     r"|\b[A-Z]{2,}\b|^(source rejoin|replicas (add|verify)|candidates add)( --|$)"  # these lack an argument
 )

@@ -4,16 +4,19 @@ import pytest
 from unit.failover.observations import observation
 
 from kingbus_node.api.failover import LastPromotion
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.failover.history import (
     announce_failover,
     last_failover,
     last_promotion,
     later_promotion,
+    may_have_seen_errant,
     settle_failover,
     with_requester,
 )
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.store.metadata import Metadata, Promotion
+from kingbus_node.store.metadata import Metadata, Promotion, StoredFailover
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 A, B, C = "a:3306", "b:3306", "c:3306"
@@ -86,3 +89,18 @@ def test_failover_records_its_cause_and_possible_loss(poll, how, reason, protect
     metadata = announced(Promotion(1, B, A, automatic=True), poll, protected=False, **how)
     failover = last_failover(metadata, B)
     assert (failover.reason, failover.protected) == (reason, protected)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "protected", "promotion", "may_be_seen"),
+    [
+        pytest.param(Flavor.MYSQL, True, 3, False, id="protected"),
+        pytest.param(Flavor.MYSQL, False, 3, True, id="accepted loss"),
+        pytest.param(Flavor.MYSQL, True, 4, True, id="a later switchover or hand-over"),
+        pytest.param(Flavor.MARIADB, True, 3, True, id="KILL QUERY"),
+    ],
+)
+def test_errant_transactions_are_unseen_only_on_a_protected_mysql(flavor, protected, promotion, may_be_seen):
+    failover = StoredFailover(0, "db1:3306", "db2:3306", "crashed", True, protected, 3)
+    state = LogState(flavor=flavor, metadata=Metadata() | Metadata.last_failover.to(failover))
+    assert may_have_seen_errant(state, promotion) is may_be_seen

@@ -36,6 +36,7 @@ from kingbus_node.failover.external_poll import ExternalPoll
 from kingbus_node.failover.lost_region import errant_in_log, has_taken_over, rewound_servers
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.protection import mark_remedy, rebuild_command
+from kingbus_node.failover.purge_decisions import Hold, why_held
 from kingbus_node.failover.rejoin_decisions import decide_rejoin
 from kingbus_node.failover.standby import (
     choose_target,
@@ -258,6 +259,12 @@ def primary_with(executed):
 )
 def test_only_own_transactions_that_the_successor_has_left_behind_may_be_discarded(metadata, found, errant):
     assert errant_in_log(standby(metadata=metadata), found) == errant
+
+
+@pytest.mark.parametrize(("logged", "hold"), [(8, None), (9, Hold.NOT_TAKEN_OVER)])
+def test_server_keeps_the_binlogs_that_its_rewind_after_a_lost_region_needs(logged, hold):
+    seen = replace(standby({DB1: replica_status()}, HANDED_OVER), external=ExternalPoll(primary_with(gtids(8))))
+    assert why_held(seen, DB1, gtids(logged)) is hold
 
 
 @pytest.mark.parametrize("found", [None, CLOSED, primary_with(MariadbState.parse("0-1-5"))])

@@ -12,7 +12,15 @@ from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.errant import fetch_errant, store_errant
 from kingbus_node.archive.format import Keys
 from kingbus_node.config.schema import ArchiveSettings, Config
-from kingbus_node.healing.errant_files import MAX_AGE, MAX_BYTES, MAX_LISTED, ErrantFiles, with_saved, without_expired
+from kingbus_node.healing.errant_files import (
+    MAX_AGE,
+    MAX_BYTES,
+    MAX_LISTED,
+    ErrantFiles,
+    with_dismissed,
+    with_saved,
+    without_expired,
+)
 from kingbus_node.store.metadata import Metadata
 
 SAVED = SavedErrant("0", "db1:3306", 1, 0, 1, "0-1-7", 100, None, ("n1", "n2"))
@@ -37,6 +45,13 @@ def test_list_keeps_the_newest_files_within_its_limits():
     large = replace(SAVED, bytes=MAX_BYTES // 2)
     archived = replace(large, id="archived", archive="s3://bucket")
     assert ids(listed(archived, *(replace(large, id=name) for name in "abc"))) == ["archived", "b", "c"]
+
+
+def test_commits_that_clients_may_have_seen_stay_listed_until_they_are_dismissed():
+    metadata = listed(replace(SAVED, may_be_seen=True))
+    assert ids(metadata | without_expired(metadata, 2 * MAX_AGE)) == [SAVED.id]
+    metadata |= with_dismissed(metadata, SAVED.id)
+    assert ids(metadata | without_expired(metadata, 2 * MAX_AGE)) == []
 
 
 def test_node_deletes_its_oldest_files_beyond_the_limits(tmp_path):

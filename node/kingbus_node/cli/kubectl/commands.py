@@ -99,6 +99,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "replicas verify": Needs(job=True, as_administrator=True, for_any_server=True),
     "restore --into": Needs(archive=True, job=True, client=True),
     "source drain": Needs(),
+    "source errant apply": Needs(as_administrator=True),
     "source rejoin --rebuild": Needs(node=True, job=True, client=True, as_administrator=True),
     "source rejoin --rewind": Needs(node=True, job=True, as_administrator=True),
     "source restore-accounts": Needs(spec=True, restores_accounts=True, as_administrator=True),
@@ -109,6 +110,6 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
 
 def find_row(words: Sequence[str]) -> Needs | None:
     """Return what a command line needs, or None if the admin API is enough."""
-    names = " ".join(words[:2]), words[0]
+    names = " ".join(words[:3]), " ".join(words[:2]), words[0]
     rows = (*(f"{name} {word.partition('=')[0]}" for name in names for word in words if word.startswith("--")), *names)
     return next((needs for row, needs in _COMMANDS.items() if row in rows), None)

@@ -1,6 +1,7 @@
 """Build the BINLOG statements that undo changes, and refuse a server that would not run them as they are."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.build import fix_format_description
@@ -21,20 +22,24 @@ _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
 class Inverter:
     """Builds statements for a session that has run the `opening` ones."""
 
-    def __init__(self, dialect: Dialect, format_description: bytes) -> None:
+    def __init__(self, dialect: Dialect, format_description: bytes, *, checks_foreign_keys: bool = False) -> None:
         """`format_description`: the first event of a binlog file that has the changes."""
         description = fix_format_description(format_description, zero_create_timestamp=True)
         self.opening = opening_statements(dialect, description)
-        self._flavor = dialect.flavor
-        self._checksum = FormatDescription.parse(description).checksum is ChecksumAlgorithm.CRC32
+        self._events = partial(
+            inverse_events,
+            flavor=dialect.flavor,
+            checksum=FormatDescription.parse(description).checksum is ChecksumAlgorithm.CRC32,
+            size=EVENT_BYTES,
+            checks_foreign_keys=checks_foreign_keys,
+        )
 
     def statements(self, changes: Sequence[RowChange | RowRun], timestamp: int = 0) -> Iterator[str]:
         """Yield the statements that undo `changes`, which are oldest first. The server logs them with `timestamp`.
 
         Send each one alone: after row events, a server does not announce the result of a further statement.
         """
-        events = inverse_events(changes, self._flavor, checksum=self._checksum, size=EVENT_BYTES, timestamp=timestamp)
-        return map(binlog_statement, joined(list(events), EVENT_BYTES))
+        return map(binlog_statement, joined(list(self._events(changes, timestamp=timestamp)), EVENT_BYTES))
 
 
 def check_statement_size(session: DbaSession, size: int) -> None:

@@ -54,12 +54,12 @@ class Undo:
         changes = [change for transaction in transactions for change in transaction.changes]
         if not changes:  # the transactions are empty or only maintenance, so the rewind only has to remove their GTIDs
             return cls(0, affected, (), (), ())
-        tables = _changed_rows(session, transactions)
+        tables = changed_rows(session, transactions)
         check_applier_settings(session, [rows.table.name for rows in tables])
         inverter = Inverter(session.dialect, transactions[-1].format_description)
         opening = inverter.opening
         session.connection.run(opening)  # fails if the account may not run BINLOG statements
-        affected |= _affected_by_changes(session, transactions, {rows.table.name: rows.table for rows in tables})
+        affected |= affected_by_changes(session, transactions, {rows.table.name: rows.table for rows in tables})
         undo = cls(len(changes), affected, opening, list(inverter.statements(changes)), tables)
         check_statement_size(session, max(map(len, undo._statements)))
         undo._check_rows(session, lock=False)
@@ -125,7 +125,7 @@ class Undo:
                 )
 
 
-def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> list[ChangedRows]:
+def changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> list[ChangedRows]:
     """Check each change against its table and against the changes before it, and return the rows of each table."""
     maps: dict[TableName, dict[MappedTable, Transaction]] = {}
     for transaction in transactions:
@@ -152,7 +152,7 @@ def _keyed_table(session: DbaSession, maps: Mapping[MappedTable, Transaction]) -
     return table
 
 
-def _affected_by_changes(
+def affected_by_changes(
     session: DbaSession, transactions: Sequence[Transaction], tables: Mapping[TableName, MatchedTable]
 ) -> AffectedTables:
     """Return the changed `tables`, and those in which the transactions may have changed more than their events show."""

@@ -8,18 +8,13 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.wanted import WantedRanges, WantedSet
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession, first_login
-from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.undo.matches import UndoSearch
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest, UndoResult
 from kingbus_node.jobs.recovery.undo.run import NamedTransactions, UndoRun
-from kingbus_node.util.addresses import Address
+from kingbus_node.jobs.recovery.undo.source import log_in
 from kingbus_node.util.gtid_text import normalize_gtids
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
@@ -49,7 +44,7 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
         wanted = request.transactions
     else:
         wanted = _parse(request.transactions, cluster.flavor)
-    with closing(_log_in(login, request.source or cluster.source, context.observer)) as session:
+    with closing(log_in(login, request.source or cluster.source, context.observer)) as session:
         undo = UndoRun(context, request, session, cluster)
         try:
             undo.run(wanted)
@@ -72,13 +67,3 @@ def _parse(transactions: Sequence[str], flavor: Flavor) -> NamedTransactions:
     if not places and not str(wanted):
         raise TransactionNameError("expected at least one GTID or FILE:POSITION")
     return NamedTransactions(wanted, places)
-
-
-def _log_in(login: Login, address: Address, observer: Observer) -> DbaSession:
-    with first_login():
-        try:
-            return DbaSession(login, address, observer, job=Job.UNDO)
-        except Disconnected as error:
-            # By default this is the address that the nodes use, which this machine may not reach.
-            advice = "If this machine reaches the source at another address, give that with --source"
-            raise OperationError(Message(error), Reason.LOGIN, advice=advice) from error

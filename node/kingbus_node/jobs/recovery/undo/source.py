@@ -6,7 +6,11 @@ from typing import Final
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
@@ -15,10 +19,21 @@ from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.history import check_history
 from kingbus_node.jobs.recovery.undo.mistake import OriginalTransaction
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
 _ARRIVAL_WAIT: Final = 20.0  # seconds
+
+
+def log_in(login: Login, address: Address, observer: Observer) -> DbaSession:
+    with first_login():
+        try:
+            return DbaSession(login, address, observer, job=Job.UNDO)
+        except Disconnected as error:
+            # By default this is the address that the nodes use, which this machine may not reach.
+            advice = "If this machine reaches the source at another address, give that with --source"
+            raise OperationError(Message(error), Reason.LOGIN, advice=advice) from error
 
 
 def check_source(session: DbaSession, cluster: ClusterView) -> None:
