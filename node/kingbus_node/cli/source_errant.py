@@ -93,7 +93,7 @@ def apply_errant(job: JobOptions, form: Format, file_id: str, source: Address | 
     Nothing is applied if one of their rows has changed since, or if a foreign key forbids a change or would cascade it.
     """
     with needs_node_extra():
-        from kingbus_node.jobs.recovery.rewind.reapply import apply_saved
+        from kingbus_node.jobs.recovery.reapply import apply_saved
     with job.client.download_errant(file_id) as read, job.running(again="Run the same command again") as context:
         rows = apply_saved(context, file_id, _checked_chunks(read, file_id), source)
     job.client.dismiss_errant(file_id)

@@ -10,6 +10,7 @@ rewind inverts row events too, to remove the errant transactions that keep a ser
 `search`     ``binlogs search``
 `undo`       ``binlogs undo``
 `rewind`     ``source rejoin --rewind`` and ``--rebuild``
+`reapply`    ``source errant apply``
 `inversion`  the parts that an undo and a rewind share
 `export`     downloads the transactions with certain GTIDs into one binlog file
 """

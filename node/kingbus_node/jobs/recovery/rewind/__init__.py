@@ -17,7 +17,6 @@ undone exactly, as after DDL, the rewind is refused. The DBA can then rebuild th
 `returning_server`  the server's state and role, and how its writes are stopped
 `errant`            reads the errant transactions from its binlog
 `undo`              checks and undoes them, with `transactions`, `compare` and the package `jobs.recovery.inversion`
-`reapply`           commits saved transactions on the present source
 
 Tests: ``tests/unit/rewind/``, ``tests/integration/rewind/``, ``tests/integration/failover/test_rewinding.py``,
 ``tests/integration/failover/test_rebuild.py``.
