@@ -115,11 +115,7 @@ class HandOverCommand:
         if running is not None and not running.is_hand_over:
             raise CommandRejected("a promotion is in progress: try again when it has finished")
         to = standby.endpoints[0]
-        try:
-            found = ask_external(self._topology)
-        except ServerError as error:
-            advice = "Nothing was changed. Check source.standby"
-            raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
+        found = self._ask_successor(to)
         _check_successor(self._topology.observe(), to, found)
         warnings = [*_remaining_steps(self._topology.observe(), to, found)]
         if isinstance(found, ExternalServer):
@@ -141,12 +137,19 @@ class HandOverCommand:
             warnings = [*self._run_promotion(running or request).warnings, *warnings]
         return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings), found
 
+    def _ask_successor(self, to: Address) -> External:
+        try:
+            return ask_external(self._topology)
+        except ServerError as error:
+            advice = "Nothing was changed. Check source.standby"
+            raise CommandRejected(f"cannot hand over to {to}", cause=error, advice=advice) from error
+
     def _refuse_lagging(self, to: Address) -> None:
         """Raise CommandRejected unless a plain server applies the log. Nothing checks that before it is opened."""
         executed = self._topology.state.executed
         missing = ""
         for _ in polling(_APPLY_TIMEOUT, _EXTERNAL_POLL_INTERVAL):
-            if not (missing := str(compare(ask_external(self._topology).gtids, executed).unapplied())):
+            if not (missing := str(compare(self._ask_successor(to).gtids, executed).unapplied())):
                 return
         advice = "Let it catch up, or see why its replication has stopped. Nothing was changed"
         raise CommandRejected(f"{to} is too far behind for a hand-over", cause=f"it lacks {missing}", advice=advice)
@@ -155,7 +158,7 @@ class HandOverCommand:
         """Raise CommandRejected unless the other cluster could take over, so that writes do not stop in vain."""
 
         def is_ready() -> bool:
-            found = ask_external(self._topology)
+            found = self._ask_successor(to)
             return isinstance(found, ExternalCluster) and found.role.is_ready
 
         if not wait_until(is_ready, _READY_TIMEOUT, _EXTERNAL_POLL_INTERVAL):

@@ -196,3 +196,32 @@ class Checks:
             is_true = world.source in sound and any(one is not world.source and not one.skipped for one in sound)
             self._require(is_true, "status says protected, but the source or its last candidate is gone")
         return True
+
+
+class RoleChecks(Checks):
+    """Add the promises of a takeover, which hold unless the user accepts a loss."""
+
+    def on_metadata(self, old, new, former, last_route):
+        world = self._world
+        if world.source is world.external:
+            return  # a hand-over promises nothing about the other side
+        if former is world.external and not new.promotion.accept_loss:
+            lost = ", ".join(str(one) for one in former.binlog if not (one.is_heartbeat or one in world.source.binlog))
+            self._require(not lost, f"the new source {world.source.name} lacks {lost}")
+        super().on_metadata(old, new, former, last_route)
+
+    def on_statement(self, session, statement):
+        world = self._world
+        self._require(session.server is not world.external, f"the external source is changed: {statement}")
+        if statement.startswith("SET GLOBAL read_only = 0"):
+            self._require(world.source is session.server, f"{session.server.name} is made writable in a standby")
+            promotion = world.metadata.promotion
+            if promotion and promotion.is_takeover and not (promotion.accept_loss or promotion.application_stopped):
+                self._require(not world.external.takes_writes, "two servers take writes")
+        super().on_statement(session, statement)
+
+    def excuse(self, transactions):
+        """Stop protecting transactions that the user has given up."""
+        for one in transactions:
+            one.is_stray = True
+            self._shown.pop(one, None)

@@ -28,7 +28,7 @@ def run_command(world, command):
         except (CommandRejected, ConsensusError, ServerError) as error:
             errors.append(str(error))
 
-    world.note(f"$ kingbus {command}")
+    world.note(f"{leader.name}$ kingbus {command}")
     world.scheduler.spawn(serve, leader.process)
     world.scheduler.wait_until(lambda: errors or leader.process.is_dead, _TIMEOUT)
     error = errors[0] if errors else "the leader did not answer"
@@ -42,6 +42,13 @@ def _call(world, controller, verb, *words):
         if name == str(world.source.address) and "--accept-loss" in words:
             world.source.skipped = []
         controller.promote(name, accept_loss="--accept-loss" in words)
+    elif verb == "take-over":
+        controller.takeover.run(name, accept_loss=False, application_stopped=False, dry_run=False)
+    elif verb == "hand-over":
+        if obstacles := controller.hand_over.run(
+            world.leader.leader_term(), accept_loss=False, dry_run=False
+        ).obstacles:
+            raise CommandRejected(obstacles[0])
     elif verb == "drain":
         controller.drain(name, undo="--undo" in words)
     else:

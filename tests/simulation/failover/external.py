@@ -14,11 +14,10 @@ from kingbus_node.store.cluster_role import ROLE_VARIABLE, ClusterRole, Role
 from kingbus_node.store.metadata import Basis, Metadata, Proof
 from kingbus_node.util.threads import in_thread
 
-from .checks import Checks
+from .checks import RoleChecks
 from .reader import stored_source
 from .scripting import Script
-from .server import Channel, Server, Transaction, gtids_of
-from .sql import CLUSTER_UUID
+from .server import CLUSTER_UUID, Channel, Server, Transaction, gtids_of
 
 
 class ExternalSource(Server):
@@ -71,35 +70,6 @@ def _has_commits_after(connection, gtids):
     return found
 
 
-class _RoleChecks(Checks):
-    """Add the promises of a takeover, which hold unless the user accepts a loss."""
-
-    def on_metadata(self, old, new, former, last_route):
-        world = self._world
-        if world.source is world.external:
-            return  # a hand-over promises nothing about the other side
-        if former is world.external and not new.promotion.accept_loss:
-            lost = ", ".join(str(one) for one in former.binlog if not (one.is_heartbeat or one in world.source.binlog))
-            self._require(not lost, f"the new source {world.source.name} lacks {lost}")
-        super().on_metadata(old, new, former, last_route)
-
-    def on_statement(self, session, statement):
-        world = self._world
-        self._require(session.server is not world.external, f"the external source is changed: {statement}")
-        if statement.startswith("SET GLOBAL read_only = 0"):
-            self._require(world.source is session.server, f"{session.server.name} is made writable in a standby")
-            promotion = world.metadata.promotion
-            if promotion and promotion.is_takeover and not (promotion.accept_loss or promotion.application_stopped):
-                self._require(not world.external.takes_writes, "two servers take writes")
-        super().on_statement(session, statement)
-
-    def excuse(self, transactions):
-        """Stop protecting transactions that the user has given up."""
-        for one in transactions:
-            one.is_stray = True
-            self._shown.pop(one, None)
-
-
 class Primary(Script):
     """A protected cluster whose ``source.standby`` names `external`, a read-only replica of it."""
 
@@ -108,7 +78,7 @@ class Primary(Script):
         self.external = ExternalSource(self.scheduler, self.dialect)
         self.network.servers[self.external.address] = self.external
         self.lags[self.external] = 0
-        self.checks = _RoleChecks(self)
+        self.checks = RoleChecks(self)
         self.config = self._with_standby(endpoints=(self.external.address,), user="mover")
 
     def start(self):

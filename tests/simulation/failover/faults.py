@@ -116,17 +116,17 @@ def cut_network(world):
             ([world.leader.name, world.source.name], nodes + servers),
         ]
     )
-    with _cut(world, one, others):
+    with cut(world, one, others):
         _last(world)
 
 
 @contextmanager
-def _cut(world, one, others):
-    world.network.cuts.append(cut := (one, [name for name in others if name not in one]))
-    text = " and ".join(map("/".join, cut))
+def cut(world, one, others):
+    world.network.cuts.append(sides := (one, [name for name in others if name not in one]))
+    text = " and ".join(map("/".join, sides))
     world.disturb(f"the network between {text} fails")
     yield
-    world.network.cuts.remove(cut)
+    world.network.cuts.remove(sides)
     world.disturb(f"the network between {text} works again")
 
 
@@ -145,7 +145,7 @@ def lose_site(world):
     if world.random.random() < 0.5:
         world.raft.transfer(world.leader, node)
         world.scheduler.sleep(world.random.random() * 2)
-    with _cut(world, site, [name for one in sites for name in one]):
+    with cut(world, site, [name for one in sites for name in one]):
         has_power = world.random.random() < 0.5
         servers = [server for server in world.servers if server.name in site and server.is_up and not has_power]
         for server in servers:
@@ -165,7 +165,7 @@ def flap_link(world):
     one, second, third = _sites(world)
     others = world.random.choice((second, second + third))
     for _ in range(world.random.randint(1, 4)):
-        with _cut(world, one, others):
+        with cut(world, one, others):
             world.scheduler.sleep(world.random.uniform(0.2, 4))
         world.scheduler.sleep(world.random.uniform(0.1, 2))
 
@@ -272,10 +272,10 @@ def rejoin(world):
         run_command(world, f"source rejoin {server.address}{world.random.choice(['', ' --rewind'])}")
 
 
-def draw_configuration(random, servers):
+def draw_configuration(random, servers, first=1):
     mode = random.choice(("automatic", "automatic", "manual"))
     rejoin = random.choice(("rewind", "rewind", "clean", "manual"))
-    return configuration(servers, mode, rejoin, random.choice((0, 0.3, 0.3, None)), random.choice((2, 2, None)))
+    return configuration(servers, mode, rejoin, random.choice((0, 0.3, 0.3, None)), random.choice((2, 2, None)), first)
 
 
 def reconfigure(world):

@@ -30,6 +30,7 @@ class Node:
     def __init__(self, world, name):
         self.world, self.name, self.address, self.process = world, name, name, Process(name)
         self.state, self.term, self.contact = world.raft.state, None, -math.inf
+        self.current_at = -math.inf  # when it last had every committed entry
         self.live, self.membership = LiveConfig(world.config), self
         self._handlers, self._members = {}, (None, ())
         self._reader = Reader(self)

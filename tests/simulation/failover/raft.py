@@ -48,6 +48,7 @@ class Raft:
         self.scheduler, self._world, self._timeout = world.scheduler, world, election_timeout
         self.state, self.term = state, None
         self.transactions = {}  # the committed ones in their order, with the time of each commit
+        self.lengths = {}  # their number at each index
 
     def quorum(self):
         """Return the nodes that run and reach each other, if they are a majority."""
@@ -94,7 +95,7 @@ class Raft:
             term.commit_index += 1
             term.changed.notify_all()
         for node in quorum:
-            node.state = self.state
+            node.state, node.current_at = self.state, self.scheduler.now
 
     def commit(self, entry):
         old = self.state
@@ -104,3 +105,4 @@ class Raft:
         else:
             self.state = replace(old, index=old.index + 1, metadata=old.metadata | entry.meta.json)
             self._world.on_metadata(old.metadata, self.state.metadata)
+        self.lengths[self.state.index] = len(self.transactions)

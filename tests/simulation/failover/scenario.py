@@ -13,7 +13,7 @@ from kingbus_node.dbserver import external_source
 from kingbus_node.failover import rejoin
 from kingbus_node.healing import comparer, healer
 
-from . import dba, faults
+from . import dba, faults, regions
 from .checks import NOTICED_WITHIN, ViolationError
 from .node import Comparison, Rewind
 from .world import World
@@ -34,7 +34,12 @@ class Result:
 
 
 def run_seed(seed):
+    """Every fifth seed has two regions."""
     random = Random(seed)
+    if seed % 5 == 4:
+        east = regions.East(random, random.choice(("mysql", "mariadb")))
+        violation = run_world(east, regions.change_roles, must_recover=False)
+        return Result(seed, violation, east.history, sum(one.metadata.settings.switches for one in (east, east.other)))
     config = faults.draw_configuration(random, random.choice((2, 3)))
     world = World(random, random.choice(("mysql", "mariadb")), config)
     return Result(seed, run_world(world), world.history, world.raft.state.metadata.settings.switches)

@@ -15,6 +15,7 @@ from kingbus_node.util.addresses import Address
 from .scheduler import Condition
 
 DIALECTS = {"mysql": Dialect.of("8.4.2"), "mariadb": Dialect.of("10.11.11-MariaDB")}
+CLUSTER_UUID = "00000000-0000-0000-0000-00000000c1c1"
 parse_gtids = lru_cache(4096)(executed_from_json)
 
 
@@ -66,6 +67,8 @@ class Channel:
 
 
 class Server:
+    cluster_uuid = CLUSTER_UUID  # of the nodes that it replicates from
+
     def __init__(self, scheduler, dialect, number):
         self.scheduler, self.dialect = scheduler, dialect
         self.name = f"db{number}"

@@ -16,7 +16,7 @@ from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_T
 
 from .server import Channel, parse_gtids
 
-CLUSTER_UUID, CLUSTER_SERVER_ID = "00000000-0000-0000-0000-00000000c1c1", 900
+CLUSTER_SERVER_ID = 900
 _HANDLERS = []
 
 
@@ -112,7 +112,7 @@ def _channels(server):
         "Master_Port": "3306",
         "Master_User": "repl",
         "Master_Server_Id": str(CLUSTER_SERVER_ID) if channel.knows_source else "",
-        "Master_UUID": CLUSTER_UUID if channel.knows_source and not server.dialect.is_mariadb else "",
+        "Master_UUID": server.cluster_uuid if channel.knows_source and not server.dialect.is_mariadb else "",
         "Slave_IO_Running": "Yes" if channel.is_connected else "Connecting" if channel.is_receiving else "No",
         "Slave_SQL_Running": "Yes" if channel.is_applying else "No",
         "Auto_Position": "1",

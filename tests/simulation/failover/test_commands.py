@@ -15,6 +15,7 @@ from kingbus_node.util.errors import CommandRejected
 
 from . import sql
 from .scripting import fail_statements, simulated
+from .server import Server
 
 
 def check_rejoin(world, server, identity=None, server_id=None):
@@ -319,5 +320,5 @@ def test_rejoin_fails_if_the_applier_does(world):
 
 @simulated()
 def test_rejoin_fails_if_another_cluster_answers(world):
-    with patch.object(sql, "CLUSTER_UUID", "another"):
+    with patch.object(Server, "cluster_uuid", "another"):
         assert "is not this cluster" in world.refusal("source rejoin db2:3306")

@@ -14,9 +14,10 @@ from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, Probation
 from kingbus_node.util.errors import CommandRejected
 
-from . import network, sql
+from . import network
 from .reader import Reader
 from .scripting import fail_statements, simulated
+from .server import Server
 
 
 def spy(owner, name):
@@ -252,7 +253,7 @@ def test_repointing_passes_over_a_node_that_does_not_answer(world):
 
 @simulated()
 def test_repointing_does_not_accept_another_cluster(world):
-    with patch.object(sql, "CLUSTER_UUID", "another"), pytest.raises(CommandRejected):
+    with patch.object(Server, "cluster_uuid", "another"), pytest.raises(CommandRejected):
         repoint_db2(world)
 
 

@@ -15,31 +15,37 @@ from .node import Node
 from .raft import Raft
 from .reader import stored_source
 from .scheduler import START, Scheduler
-from .server import DIALECTS, Channel, Server, Transaction, gtids_of
-from .sql import CLUSTER_SERVER_ID, CLUSTER_UUID
+from .server import CLUSTER_UUID, DIALECTS, Channel, Server, Transaction, gtids_of
+from .sql import CLUSTER_SERVER_ID
 
 ELECTION_TIMEOUT = 0.5
 _TICK = 0.1
 
 
 @cache
-def configuration(servers, mode, rejoin, crashed_after=None, host_down_after=None):
+def configuration(servers, mode, rejoin, crashed_after=None, host_down_after=None, first=1):
     """The waits are the shortest that are allowed, because virtual time costs CPU time too."""
     failover = {"mode": mode, "rejoin": rejoin, "after": 1, "stalled_after": 5, "max_read_lag": 3}
     failover |= {"crashed_after": crashed_after, "host_down_after": host_down_after}
-    failover["candidates"] = [f"db{number}:3306" for number in range(2, servers + 1)]
-    source = {"endpoints": ["db1:3306"], "user": "kingbus", "failover": failover}
+    failover["candidates"] = [f"db{number}:3306" for number in range(first + 1, first + servers)]
+    source = {"endpoints": [f"db{first}:3306"], "user": "kingbus", "failover": failover}
     return Config.model_validate(
         {"source": source, "raft": {"election_timeout": ELECTION_TIMEOUT}, "serve": {"server_id": CLUSTER_SERVER_ID}}
     )
 
 
 class World:
-    def __init__(self, random, flavor, config):
+    def __init__(self, random, flavor, config, *, first=1, scheduler=None, history=None):
+        """A second cluster shares the `scheduler` and the `history`. Its servers and nodes count from `first`."""
         self.random, self.dialect, self.config = random, DIALECTS[flavor], config
-        self.scheduler, self.history, self.nodes = Scheduler(random), [], []
+        self.scheduler, self.history, self.nodes = (
+            scheduler or Scheduler(random),
+            [] if history is None else history,
+            [],
+        )
+        self.first, self.uuid = first, f"{CLUSTER_UUID[:-1]}{first}"
         self.disturbances, self.disturbed_at = 0, START
-        self.servers = [Server(self.scheduler, self.dialect, n + 1) for n in range(len(config.source.servers))]
+        self.servers = [Server(self.scheduler, self.dialect, first + n) for n in range(len(config.source.servers))]
         self.lags = {server: random.choice((0, 0, 0.3, 1.2)) for server in self.servers}
         self.network = Network(self.scheduler, self.servers, self.disturb)
         self.source = self.route = self.servers[0]  # by the committed metadata
@@ -49,16 +55,17 @@ class World:
         self.triggers = {}  # for scripted cases: what happens right after a line of the history
         file = CurrentFile(1, "bin.000001", "bin.000001", 1, 4, closed=False)
         state = LogState(flavor=self.dialect.flavor, executed=gtids_of(self.dialect, []), file=file)
-        state.metadata |= Metadata.cluster_uuid.to(CLUSTER_UUID) | Metadata.settings.to(seed(config))
+        state.metadata |= Metadata.cluster_uuid.to(self.uuid) | Metadata.settings.to(seed(config))
         state.metadata |= stored_source(self.source, state)
         self.raft = Raft(self, state, ELECTION_TIMEOUT)
         self.checks = Checks(self)
 
-    def start(self):
+    def start(self, first=None):
         """Begin as after `kingbus source prepare`. MySQL's fence at start-up is left to the leader."""
-        self.source.committed.append(first := Transaction(self.source.identity, 1))
+        if first is None:
+            self.source.committed.append(first := Transaction(self.source.identity, 1))
         self.raft.commit(first)
-        self.nodes = [Node(self, f"node{number}") for number in (1, 2, 3)]
+        self.nodes = [Node(self, f"node{self.first + number}") for number in range(3)]
         for server in self.servers:
             server.starts_fenced = self.dialect.is_mariadb
             server.start()
