@@ -7,11 +7,14 @@ semi-sync replica.
 pauses: In an imitated cloud region, which needs root, the source is killed or its site is lost, and an application
 tries to commit through HAProxy every 20 ms. Each run checks that no acknowledged commit is lost. Group Replication gets
 the same treatment.
+
+stops: On hosts that are set up by the README, which needs root, `systemctl stop` ends the source under writes.
 """
 
 import argparse
 import os
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -33,7 +36,7 @@ from kingbus_node.demo.workload.ledger import Ledger
 _CLIENTS = (1, 8, 64)
 _SECONDS = 5.0
 _SEMI_SYNC = "plugin-load-add"
-_TABLES = ("switchovers", "pauses")
+_TABLES = ("switchovers", "pauses", "stops")
 
 
 def log(text: str) -> None:
@@ -123,7 +126,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    parser.add_argument("--tables", nargs="+", choices=_TABLES, default=_TABLES)
+    parser.add_argument("--tables", nargs="+", choices=_TABLES, default=_TABLES if os.geteuid() == 0 else _TABLES[:2])
     table.add_arguments(parser)
     args = parser.parse_args()
     if "switchovers" in args.tables:
@@ -133,6 +136,9 @@ def main() -> int:
             table.print_pauses(args)
         else:
             log("The table of pauses is left out, because its imitated region needs root.")
+    if "stops" in args.tables:
+        options = ("--faults=stopped", f"--flavor={args.flavor}", f"--rounds={min(args.rounds, 10)}")
+        return subprocess.run([sys.executable, "-m", "stress.hosts", *options], check=False).returncode
     return 0
 
 

@@ -404,6 +404,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "ServerHealth": {
         "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",
+        "lacks_hook": "It is or can become the source, and no shutdown hook has announced itself since it started.",
         "compared_at": "When its rows were last compared with the source's, as Unix time; null if never.",
         "proved": "Whether a replica is known to have the source's rows.",
         "differs": "Whether a comparison has found other rows or objects than the source's.",

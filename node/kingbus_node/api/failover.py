@@ -77,6 +77,7 @@ class ServerHealth:
     differs: bool = False
     comparing: bool = False
     comparison_error: Text = ""
+    lacks_hook: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -239,8 +239,8 @@ def show_primary(client: AdminClient, form: Format) -> None:
     """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
-    if primary.managed and form == "table" and not HAS_SHUTDOWN_HOOK.get():
-        click.echo(f"Note: {printable(shutdown_hook_advice(on_kubernetes=spelling().is_plugin))}", err=True)
+    if primary.managed and form == "table" and spelling().is_plugin and not HAS_SHUTDOWN_HOOK.get():
+        click.echo(f"Note: {printable(shutdown_hook_advice(on_kubernetes=True))}", err=True)
 
 
 @source.command("promote")

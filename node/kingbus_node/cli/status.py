@@ -149,6 +149,7 @@ def report(status: Status) -> Report:
             **standby_rows(status.standby),
             **_protection_rows(status.protected, health),
             **_placement_rows(status.placement),
+            **_hook_rows(status.servers),
             **_tuning_rows(status.servers),
             **_read_rows(status.servers),
             **_comparison_rows(status.servers),
@@ -252,6 +253,14 @@ def _add_places(report: Report, placement: Placement | None) -> None:
     if len({(one.host, one.zone) for one in members}) > 1:
         rows = [[text(one.name), one.kind, text(one.host or "unknown"), text(one.zone or None)] for one in members]
         report.table(("name", "kind", "host", "zone"), rows)
+
+
+def _hook_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:
+    """Name the servers without the shutdown hook. A pod's hook runs only at its end, and so cannot announce itself."""
+    if spelling().is_plugin or not (names := [one.server for one in servers if one.lacks_hook]):
+        return {}
+    why = f"{', '.join(names)}: a source that stops without it is not replaced. Run "
+    return {"No shutdown hook": Message(why, suggest("source install-hook", *names))}
 
 
 def _tuning_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:

@@ -10,14 +10,13 @@ from typing import Final
 
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.channels import read_channels
-from kingbus_node.dbserver.facts.fence_privileges import read_holders
+from kingbus_node.dbserver.facts.fence_privileges import read_privileged_writers
 from kingbus_node.dbserver.facts.group import read_group
 from kingbus_node.dbserver.managed.cluster_sessions import read_connections
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.dbserver.queries import Queries
 
 _OPEN_WRITES: Final = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_rows_modified > 0"
-_ONLY_CONNECTS: Final = ("CONNECTION ADMIN",)  # unlike MySQL's CONNECTION_ADMIN, MariaDB's does not pass read_only
 
 
 class Replication(Enum):
@@ -75,7 +74,6 @@ def _read_administrators(server: Queries) -> tuple[str, ...]:
     clients.pop(server.required_value("SELECT USER()"), None)
     if clients:
         with contextlib.suppress(QueryError, Refused):
-            holders = (holder for holder in read_holders(server) if holder.privileges != _ONLY_CONNECTS)
-            privileged = {account.user for holder in holders for account in holder.accounts}
+            privileged = read_privileged_writers(server)
             clients = {client: user for client, user in clients.items() if user in privileged}
     return tuple(sorted(clients))

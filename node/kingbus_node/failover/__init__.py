@@ -38,6 +38,8 @@ Unsafe parallel apply. `parallel_hazards` finds it, in pure functions, and `para
 Kingbus's own. Tests: ``tests/unit/failover/test_parallel_hazards.py``,
 ``tests/integration/failover/test_unsafe_parallel_apply.py``.
 
+`fence_watch` reads whether a server has the shutdown hook, and whether a source's applications would pass its fence.
+
 Applications that pass the fence. `dbserver.managed.privileged_clients` finds them, `fenced_writes` notices their
 commits, and `jobs.changes.prepare.failover_advice` warns of their accounts. Tests:
 ``tests/integration/failover/test_rewinding.py``, ``tests/integration/prepare/test_failover_advice.py``.

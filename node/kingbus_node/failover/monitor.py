@@ -26,6 +26,7 @@ from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.backlog import Backlog, BacklogMeter
 from kingbus_node.failover.behaviour_watch import BehaviourPoll, BehaviourWatch
 from kingbus_node.failover.connections import Connections
+from kingbus_node.failover.fence_watch import FencePoll, FenceWatch
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.failover.unused_domains import DomainFinder, UnusedDomains
 from kingbus_node.source.metadata import source_identity
@@ -80,6 +81,7 @@ class LastPoll:
     was_at_risk: bool = False  # in this poll, or in an earlier one since which the log has not ended its protection
     awaited_lock: str = ""  # the one that has kept its applier waiting for some seconds, with the sessions that hold it
     behaviour: BehaviourPoll | None = None  # None without failover, and while a command changes the server
+    fence: FencePoll = field(default_factory=FencePoll)
 
     @property
     def current(self) -> PolledServer | None:
@@ -189,6 +191,7 @@ class _Poller:
         self._server: ManagedServer | None = None  # the connection, while there is one
         self._applier: ApplierKeeper | None = None  # for that connection
         self._behaviour: BehaviourWatch | None = None  # likewise
+        self._fence: FenceWatch | None = None  # likewise
         self._privileges: frozenset[str] | None = None  # in the first poll over that connection
         self._account_problem: Text | None = None  # of the replication account, as of its last check
         self._account_check_at = 0.0  # when it is next checked
@@ -247,8 +250,12 @@ class _Poller:
         status = self._with_other_blockers(server, status)
         may_change = not self._interrupter.stopped.is_set() and self._may_change(self._endpoint, status)
         assert self._applier is not None
+        assert self._fence is not None
         awaited_lock = self._applier.check(status, is_lagging=self.last_poll.lag.at_least > 0, may_change=may_change)
         behaviour = self._check_behaviour(status, may_change=may_change)
+        fence = FencePoll()
+        if self._settings.failover.mode != "off":
+            fence = self._fence.check(status, is_source=status.identity.key == state.metadata.source.key)
         if may_change:
             if status.starts_fenced is False:
                 with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
@@ -262,7 +269,7 @@ class _Poller:
             self._disconnect()
         if self._is_comparable(self._endpoint, status):
             poll = self._compare_with_log(status, started, state, log_gtids)
-            self.last_poll = replace(poll, awaited_lock=awaited_lock, behaviour=behaviour)
+            self.last_poll = replace(poll, awaited_lock=awaited_lock, behaviour=behaviour, fence=fence)
 
     def _check_behaviour(self, status: PolledServer, *, may_change: bool) -> BehaviourPoll | None:
         """Return the behaviour of a server that may be or become the source. A candidate gets the source's settings."""
@@ -288,6 +295,7 @@ class _Poller:
             )
             self._applier = ApplierKeeper(self._endpoint, self._server)
             self._behaviour = BehaviourWatch(self._endpoint, self._server)
+            self._fence = FenceWatch(self._server, self.last_poll.fence)
             self._account_check_at = self._grant_tables_at = 0.0
             self._binlog_filters = None
             self._privileges = None

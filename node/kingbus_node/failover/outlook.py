@@ -225,6 +225,9 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             was_source=_was_source(seen, at),
             lost_accounts=[] if poll.current is None else list(poll.current.lost_accounts),
             unknown_login=poll.unknown_login,
+            lacks_hook=poll.current is not None
+            and poll.fence.has_shutdown_hook is False
+            and not seen.is_reads_only(at),
             unfinished=at != seen.source and _is_unfinished(poll),
             may_be_empty=at != seen.source and not _is_unfinished(poll) and _may_be_empty(seen, at, poll),
         )

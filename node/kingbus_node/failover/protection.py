@@ -29,6 +29,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.source_variables import latest_variable
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import Suggestion, suggest
 
@@ -358,6 +359,11 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
         yield Message(f"{source} ", describe_drained(source))
     if status.has_lossy_flush:
         yield f"{source} {describe_lossy_flush(status.dialect)}"
+    if applications := poll.fence.applications:
+        yield (
+            f"{source} has clients that could go on writing there after a failover ({list_some(applications)}): "
+            "revoke SUPER, CONNECTION ADMIN and READ_ONLY ADMIN from them, or disconnect them"
+        )
     problems: list[Text | None] = [*status.risks, *status.blockers, why_starts_unfenced(source, status, state)]
     for problem in filter(None, dict.fromkeys(problems)):
         yield Message(f"{source} ", _with_advice(source, problem))

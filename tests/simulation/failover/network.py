@@ -215,6 +215,12 @@ class _Modelled:
     def behaviour(self):
         return self.queries.ask(self.queries.server.behaviour, needs_accounts=True)
 
+    def has_shutdown_hook(self):
+        return True
+
+    def privileged_applications(self):
+        return set()
+
     def binlog_filters(self):
         return ()
 

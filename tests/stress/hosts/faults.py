@@ -13,6 +13,7 @@ import pymysql
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from stress.hosts.databases import ADMINISTRATOR, APPLICATION, DATA, TABLE, connect
+from stress.hosts.machines import Host
 from stress.hosts.rounds import Round
 from stress.hosts.testbed import documented
 
@@ -91,27 +92,39 @@ def _source_stays_down(this: Round) -> None:
     source.host.run(f"systemctl start {source.unit}")
 
 
-def _source_is_stopped(this: Round, *, has_hook: bool, with_leader: bool) -> None:
-    """systemd stops the server, as before a reboot. Without the hook, Kingbus must wait for its return."""
+def _source_is_stopped(this: Round) -> None:
+    source = this.source
+    source.host.run(f"systemctl stop {source.unit}")
+    this.wait_failover()
+    source.host.run(f"systemctl start {source.unit}")
+
+
+def _source_reboots(this: Round, *, has_hook: bool, with_leader: bool) -> None:
+    """systemd shuts the host down in order. Without the hook, Kingbus must wait for its return."""
     source = this.source
     drop_in = f"/etc/systemd/system/{source.unit}.d/kingbus-drain.conf"
     if not has_hook:
-        source.host.run(f"mv {drop_in} {drop_in}.off; systemctl daemon-reload")
+        source.host.run(f"rm {drop_in}; systemctl daemon-reload")
     with ThreadPoolExecutor() as threads:
-        leader_stops = threads.submit(this.leader.run, "systemctl stop kingbus" if with_leader else "true")
-        source.host.run(f"systemctl stop {source.unit}")
-        leader_stops.result()
+        list(threads.map(Host.shut_down, [source.host, this.leader] if with_leader else [source.host]))
     if has_hook:
         this.wait_failover()
     else:
         time.sleep(_OUTAGE)
-        source.host.run(f"mv {drop_in}.off {drop_in}; systemctl daemon-reload")
-    this.leader.run("systemctl start kingbus")
-    source.host.run(f"systemctl start {source.unit}")
+    this.testbed.boot()
+    this.wait_healthy()
+
+    def is_named() -> bool:
+        return f"kingbus source install-hook {source.name}" in this.testbed.dba("kingbus status || true").stdout
+
+    if not has_hook:
+        this.wait(is_named, "status to name the server without the hook")
+        this.testbed.dba(f"kingbus source install-hook {source.name}")
+    this.wait(lambda: not is_named(), "the hook to announce itself")
 
 
-def _stopped(outcome: Outcome, limit: float, *, has_hook: bool, with_leader: bool) -> Fault:
-    return Fault(partial(_source_is_stopped, has_hook=has_hook, with_leader=with_leader), outcome, limit)
+def _reboot(outcome: Outcome, limit: float, *, has_hook: bool, with_leader: bool) -> Fault:
+    return Fault(partial(_source_reboots, has_hook=has_hook, with_leader=with_leader), outcome, limit)
 
 
 def _source_goes_silent(this: Round) -> None:
@@ -226,10 +239,11 @@ FAULTS: Mapping[str, Fault] = {
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
     "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True),
     "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, AFTER + 3),
-    "stopped": _stopped(Outcome.FAILOVER, 3, has_hook=True, with_leader=False),
-    "stopped-with-leader": _stopped(Outcome.FAILOVER, 6, has_hook=True, with_leader=True),
-    "undrained": _stopped(Outcome.SOURCE_STAYS, _OUTAGE + 30, has_hook=False, with_leader=False),
-    "undrained-with-leader": _stopped(Outcome.SOURCE_STAYS, _OUTAGE + 30, has_hook=False, with_leader=True),
+    "stopped": Fault(_source_is_stopped, Outcome.FAILOVER, 1.5),
+    "rebooted": _reboot(Outcome.FAILOVER, 3, has_hook=True, with_leader=False),
+    "rebooted-with-leader": _reboot(Outcome.FAILOVER, 6, has_hook=True, with_leader=True),
+    "undrained": _reboot(Outcome.SOURCE_STAYS, _OUTAGE + 45, has_hook=False, with_leader=False),
+    "undrained-with-leader": _reboot(Outcome.SOURCE_STAYS, _OUTAGE + 45, has_hook=False, with_leader=True),
     "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
     "source-and-leader-silent": Fault(
         _source_and_leader_go_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True

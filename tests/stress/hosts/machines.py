@@ -144,6 +144,12 @@ class Host:
         journals = self.written("var/log/journal")
         return run("journalctl", "--directory", journals, "--output=short-precise", check=False).stdout
 
+    def shut_down(self) -> None:
+        """Let systemd stop every unit, as for a reboot."""
+        self.run("systemctl poweroff", check=False)  # it may end this shell first
+        self._container.wait(300)
+        self.power_off()
+
     def power_off(self) -> None:
         """End the host without a packet to its peers. Unlike a real one, it keeps writes that were not synced."""
         if self._container is None:

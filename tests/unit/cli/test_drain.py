@@ -40,7 +40,10 @@ def test_drop_in_runs_the_installed_hook_as_root_while_the_network_and_the_node_
     unit = configparser.ConfigParser(interpolation=None, delimiters="=")
     unit.optionxform = str  # systemd's keys are case-sensitive
     unit.read_string(printed("systemd"))
-    assert {name: [*unit[name]] for name in unit.sections()} == {"Unit": ["Wants", "After"], "Service": ["ExecStop"]}
+    assert {name: [*unit[name]] for name in unit.sections()} == {
+        "Unit": ["Wants", "After"],
+        "Service": ["ExecStop", "ExecStartPost"],
+    }
     assert unit["Unit"]["After"].split() == ["network-online.target", UNIT]
     prefix, (*shell, hook) = unit["Service"]["ExecStop"][:2], shlex.split(unit["Service"]["ExecStop"][2:])
     assert prefix == "-+"
@@ -151,7 +154,7 @@ def test_installer_writes_both_files_only_for_the_named_server(tmp_path, active,
     for name, text in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
-    script = re.sub(r"(mkdir -p|sbin|cat >) /", rf"\1 {tmp_path}/", printed("install"))
+    script = re.sub(r"(mkdir -p|sbin|cat >| sh) /", rf"\1 {tmp_path}/", printed("install"))
 
     done = run("sh", "-c", script, "install", "3306", env={"PATH": f"{tmp_path}:{os.defpath}"}, check=False)
 

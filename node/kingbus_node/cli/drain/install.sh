@@ -27,4 +27,5 @@ cat > /etc/systemd/system/$unit.d/kingbus-drain.conf <<'END_OF_FILE'
 DROP_IN
 END_OF_FILE
 systemctl daemon-reload
+HOME=/root sh /usr/local/sbin/kingbus-drain --announce
 echo "$unit drains its server before it stops."

@@ -27,6 +27,14 @@ def read_drained(server: Queries) -> bool:
     return is_drained(read_variables(server, [DRAIN_VARIABLE]))
 
 
+def read_shutdown_hook(server: Queries) -> bool:
+    """Return whether the shutdown hook has announced itself since the server started.
+
+    It names a key cache, which takes no memory, affects nothing, and is not logged. One that was not named has a 0.
+    """
+    return server.value("SELECT @@GLOBAL.kingbus_hook.key_cache_age_threshold") != "0"
+
+
 def describe_drained(server: object) -> Message:
     """Return the phrase that follows the address of a drained server."""
     return Message("is drained: ", undrain_advice(server))

@@ -11,6 +11,7 @@ from kingbus_node.dbserver.facts.grants import ALL, GLOBAL, read_grants
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.sql_syntax import NAME, STRING, unquote
 
+_ONLY_CONNECTS: Final = ("CONNECTION ADMIN",)  # unlike MySQL's CONNECTION_ADMIN, MariaDB's does not pass read_only
 _PART: Final = rf"{NAME}|{STRING}|[^\s@,]+"
 _ROLE: Final = re.compile(rf"({_PART})(?:@({_PART}))?")
 
@@ -62,6 +63,12 @@ def read_holders(server: Queries) -> list[Holder]:
         for grantee, privileges in sorted(_read_privileges(server, can_log_in).items())
         if privileges
     ]
+
+
+def read_privileged_writers(server: Queries) -> set[str]:
+    """Return the users that can write in spite of read_only. It needs and raises what `read_holders` does."""
+    holders = (holder for holder in read_holders(server) if holder.privileges != _ONLY_CONNECTS)
+    return {account.user for holder in holders for account in holder.accounts}
 
 
 def _read_common_roles(server: Queries) -> list[Grantee]:

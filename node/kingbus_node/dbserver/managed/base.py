@@ -18,7 +18,7 @@ from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.facts.access import AccessMode, read_access
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
-from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
+from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained, read_shutdown_hook
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.semi_sync import has_old_semi_sync_names, read_semi_sync
@@ -33,7 +33,7 @@ from kingbus_node.dbserver.managed.lost_accounts import (
     read_lost_admin,
 )
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
-from kingbus_node.dbserver.managed.privileged_clients import watch_for_applications
+from kingbus_node.dbserver.managed.privileged_clients import read_privileged_applications, watch_for_applications
 from kingbus_node.dbserver.managed.quick_skips import SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
@@ -282,6 +282,12 @@ class ManagedServer(ABC):
     def watch_for_applications(self) -> set[str]:
         """Return the applications that pass the fence: see `privileged_clients`. A dry run finds none."""
         return self._server.after_changes(lambda: watch_for_applications(self._server, self.cluster), set[str]())
+
+    def privileged_applications(self) -> set[str]:
+        return read_privileged_applications(self._server, self.cluster)
+
+    def has_shutdown_hook(self) -> bool:
+        return read_shutdown_hook(self._server)
 
     def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.

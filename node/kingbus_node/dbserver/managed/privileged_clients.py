@@ -3,14 +3,15 @@
 MariaDB's read_only does not stop them, and a rewind must lift MySQL's super_read_only. Only semi-sync keeps their
 commits from succeeding, so it stays on while they come. A replica cannot have it on, so the server cannot rejoin.
 
-The admin account cannot read other accounts' privileges, and DBAs and monitoring pass the fence too. So an application
-is recognised by what it does: it comes back after a kill, and commits or selects a database with user data.
+DBAs and monitoring pass the fence too. So an application is recognised by what it does: it commits or selects a
+database with user data, and on a fenced server it comes back after a kill.
 """
 
 from collections.abc import Collection
 from typing import Final
 
 from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.facts.fence_privileges import read_privileged_writers
 from kingbus_node.dbserver.facts.sessions import ServerSession
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, read_clients
 from kingbus_node.dbserver.queries import Queries
@@ -43,6 +44,13 @@ def watch_for_applications(server: Queries, cluster: ClusterIdentity) -> set[str
             return {session.client for session in lasting}
         earlier = {session.id for session in sessions}
     return set()
+
+
+def read_privileged_applications(server: Queries, cluster: ClusterIdentity) -> set[str]:
+    """Return the applications that would pass the fence, as user@host. Those on the socket cannot fail over."""
+    sessions = [one for one in read_clients(server, cluster) if _uses_data(one) and ":" in one.host]
+    privileged = read_privileged_writers(server) if sessions else set()
+    return {session.client for session in sessions if session.user in privileged}
 
 
 def _uses_data(session: ServerSession) -> bool:

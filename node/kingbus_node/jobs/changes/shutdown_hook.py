@@ -1,4 +1,4 @@
-"""The advice to install the shutdown hook, whose absence Kingbus cannot see. Importing it needs no library."""
+"""The advice to install the shutdown hook, whose absence Kingbus cannot see in a pod. Importing it needs no library."""
 
 from contextvars import ContextVar
 from typing import Final
