@@ -289,6 +289,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "errant_gtids": "The log's transactions that the other cluster has taken over without.",
         "obstacles": "Why this cluster cannot follow the other one yet. Its source is fenced nevertheless.",
         "next_steps": "What to do about the servers and the readers, once `accept_loss` has reset the log.",
+        "steps": "The steps that this request has run, or in a dry run would run.",
     },
     "DrainResult": {
         "server": "The server's HOST:PORT.",

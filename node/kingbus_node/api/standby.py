@@ -66,3 +66,4 @@ class HandOverResult:
     errant_gtids: str = ""
     obstacles: Sequence[Text] = ()
     next_steps: Sequence[Text] = ()
+    steps: Sequence[Step] = ()

@@ -154,13 +154,13 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
     Name the primary as SOURCE: the new account replicates from there to all replicas and group members.
     """
     with needs_node_extra():
-        from kingbus_node.jobs.changes.prepare import preparation
+        from kingbus_node.jobs.changes.prepare.job import prepare_source as run_job
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
     if bool(options["standby_of"]) != bool(options["standby_defaults_file"]):
         raise click.UsageError("give --standby-of and --standby-defaults-file together")
     request = PrepareRequest(server, directory=job.directory, **options)
     with job.running(server) as context:
-        result = preparation.prepare_source(context, request)
+        result = run_job(context, request)
         names = [str(one.address) for one in result.servers]
         left = list(result.work_left())
         commands = [] if job.dry_run or result.awaits else list(_next_commands(result))

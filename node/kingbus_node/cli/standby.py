@@ -1,10 +1,12 @@
 """``kingbus source take-over`` and ``source hand-over``, and the rows of status about a standby."""
 
 import sys
+from collections.abc import Sequence
 
 import click
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.failover import Step
 from kingbus_node.api.standby import HandOverResult, Standby, Takeover, TakeoverResult
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.output import Format, Report, numbered, output_option, show, text, utc
@@ -46,11 +48,13 @@ def take_over(
         sys.exit(1)
 
 
+def _steps_report(steps: Sequence[Step]) -> Report:
+    rows = [[step.text, "-" if step.seconds is None else f"{step.seconds:.3f}"] for step in steps]
+    return Report().table(("step", "seconds"), rows) if rows else Report()
+
+
 def _takeover_report(result: TakeoverResult, *, dry_run: bool) -> Report:
-    report = Report()
-    if result.steps:
-        rows = [[step.text, "-" if step.seconds is None else f"{step.seconds:.3f}"] for step in result.steps]
-        report.table(("step", "seconds"), rows)
+    report = _steps_report(result.steps)
     is_plan = dry_run and not result.already_done
     events = {"Events to start" if is_plan else "Events started": ", ".join(result.events)} if result.events else {}
     return report.pairs(
@@ -97,7 +101,7 @@ def hand_over(client: AdminClient, form: Format, dry_run: bool, accept_loss: boo
 
 def _hand_over_report(result: HandOverResult, *, dry_run: bool) -> Report:
     fenced = {} if result.already_done else {"To be fenced" if dry_run else "Fenced": text(result.former)}
-    return Report().pairs(
+    return _steps_report(result.steps).pairs(
         {
             **fenced,
             "Standby of": text(result.to),

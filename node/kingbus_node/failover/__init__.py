@@ -38,6 +38,9 @@ Unsafe parallel apply. `parallel_hazards` finds it, in pure functions, and `para
 Kingbus's own. Tests: ``tests/unit/failover/test_parallel_hazards.py``,
 ``tests/integration/failover/test_unsafe_parallel_apply.py``.
 
+`sources` has a type for the cluster's own source, and one for a standby's. `steps` lists the steps of each way to
+change the source.
+
 `fence_watch` reads whether a server has the shutdown hook, and whether a source's applications would pass its fence.
 
 Applications that pass the fence. `dbserver.managed.privileged_clients` finds them, `fenced_writes` notices their

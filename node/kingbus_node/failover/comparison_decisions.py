@@ -8,7 +8,6 @@ from typing import Final
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.cluster.proofs import altered_since, find_proof
-from kingbus_node.dbserver.external_source import ExternalServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver
 from kingbus_node.dbserver.markers import Mark
@@ -48,7 +47,7 @@ def due_comparisons(seen: Observation, now: float) -> list[DueComparison]:
 def due_comparison(seen: Observation, endpoint: Address, now: float) -> DueComparison | None:
     status = seen.status(endpoint)
     if status is None or not (
-        _has_source(seen) and may_compare(seen, endpoint) and _is_settled(seen, endpoint, status)
+        seen.origin.has_tables and may_compare(seen, endpoint) and _is_settled(seen, endpoint, status)
     ):
         return None
     metadata = seen.metadata
@@ -93,13 +92,6 @@ def may_compare(seen: Observation, endpoint: Address) -> bool:
         return True
     source = seen.poll(seen.source).status
     return source is not None and not (source.is_drained or seen.why_not_source() or seen.why_source_doubted())
-
-
-def _has_source(seen: Observation) -> bool:
-    """Return whether the source answers, and has tables, which another cluster has not."""
-    if seen.is_standby:
-        return isinstance(seen.external.found, ExternalServer)
-    return seen.poll(seen.source).current is not None
 
 
 def _is_settled(seen: Observation, endpoint: Address, status: PolledServer) -> bool:

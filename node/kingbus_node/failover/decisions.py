@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from kingbus_node.dbserver.external_source import ExternalCluster
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.choice import ONLY_MANUAL, choose, only_by_name, promote_command
@@ -92,7 +91,7 @@ def describe_doubted_source(seen: Observation) -> Message:
 
 def skipping_replicas(seen: Observation) -> list[str]:
     """Return the MariaDB replicas that have the source's server_id, and so skip its transactions."""
-    source_ids = _source_ids(seen)
+    source_ids = seen.origin.server_ids
     return [
         str(endpoint)
         for endpoint in seen.polls
@@ -102,14 +101,6 @@ def skipping_replicas(seen: Observation) -> list[str]:
         and status.upstream is not None
         and str(status.identity.server_id) in source_ids
     ]
-
-
-def _source_ids(seen: Observation) -> list[str]:
-    """Return the server_id of the source. If that is another cluster, return those of the sources behind it."""
-    source = seen.external.found if seen.is_standby else seen.status(seen.source)
-    if isinstance(source, ExternalCluster):
-        return [*source.role.server_ids]
-    return [] if source is None else [str(source.identity.server_id)]
 
 
 def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bool) -> list[str]:

@@ -29,6 +29,7 @@ from kingbus_node.failover.promotion import RunPromotion
 from kingbus_node.failover.standby import (
     TAKE_OVER_THERE,
 )
+from kingbus_node.failover.steps import HAND_OVER_STAGES
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.store.cluster_role import Role, has_own_source_in_log
@@ -132,10 +133,13 @@ class HandOverCommand:
         is_late = has_taken_over(seen, found)
         if is_late and not accept_loss:
             _refuse_wrong_direction(seen, to, found)
+        steps = [stage.step(seen.source, to) for stage in HAND_OVER_STAGES]
         if not dry_run:
             request = Promotion(0, str(to), str(seen.source), accept_loss=is_late, is_hand_over=True)
-            warnings = [*self._run_promotion(running or request).warnings, *warnings]
-        return HandOverResult(str(seen.source), str(to), str(self._topology.state.executed or ""), warnings), found
+            done = self._run_promotion(running or request)
+            steps, warnings = [*done.steps], [*done.warnings, *warnings]
+        log_end = str(self._topology.state.executed or "")
+        return HandOverResult(str(seen.source), str(to), log_end, warnings, steps=steps), found
 
     def _ask_successor(self, to: Address) -> External:
         try:

@@ -19,13 +19,10 @@ _FAILOVER_WAIT: Final = 60.0
 
 def log_lag(seen: Observation) -> AppliedLag:
     """Return bounds on the age of the oldest commit that a client may have seen, and that the log lacks."""
-    poll = seen.poll(seen.source)
     if _is_log_final(seen):
         return _NO_LAG
-    if seen.is_standby and seen.external.found is not None:
-        return seen.external.log_lag
-    if poll.status is not None and not poll.is_overdue:
-        return _NO_LAG if seen.is_protected else poll.log_lag
+    if (polled := seen.origin.log_lag(is_protected=seen.is_protected)) is not None:
+        return polled
     if seen.reader.is_receiving and seen.reader.lag_seconds is not None:
         return AppliedLag(0.0, seen.reader.lag_seconds)  # no lower bound: a long statement's events look old
     return _UNKNOWN
@@ -33,8 +30,7 @@ def log_lag(seen: Observation) -> AppliedLag:
 
 def is_source_silent_too_long(seen: Observation) -> bool:
     """Return whether the source may have been committing without the cluster for longer than readers accept."""
-    is_overdue = seen.external.found is None if seen.is_standby else seen.poll(seen.source).is_overdue
-    if seen.outage is None or not is_overdue or _is_log_final(seen):
+    if seen.outage is None or not seen.origin.is_overdue or _is_log_final(seen):
         return False
     failover = seen.config.source.failover
     # A host that has lost power is silent too, and its failover must not interrupt the reads.

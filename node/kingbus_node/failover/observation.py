@@ -43,6 +43,7 @@ from kingbus_node.failover.protection import (
     why_no_failover,
 )
 from kingbus_node.failover.restarts import recent_restarts
+from kingbus_node.failover.sources import ExternalSource, OwnSource, Source
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import first_endpoint, is_standby
@@ -91,6 +92,13 @@ class Observation:
     @property
     def is_standby(self) -> bool:
         return is_standby(self.config, self.metadata)
+
+    @property
+    def origin(self) -> Source:
+        """The source, with its last poll."""
+        if self.is_standby:
+            return ExternalSource(self.source, self.external)
+        return OwnSource(self.source, self.poll(self.source))
 
     @property
     def manages_source(self) -> bool:

@@ -156,7 +156,7 @@ class PromotionRunner:
                 raise CommandRejected(seen.describe_loss(), advice=Message("First run ", suggest("source promote")))
             if not topology.config.source.standby.endpoints:
                 raise CommandRejected("source.standby is missing from the leader's configuration")
-            with self._switcher.paused(leader_term):
+            with progress.step(Stage.FOLLOW, request.to), self._switcher.paused(leader_term):
                 topology.record(leader_term, partial(_as_standby, topology.config, request), finished=request)
             self._ingest.resume()
 

@@ -1,4 +1,4 @@
-"""The steps of a promotion, in order. A real run and a dry run both take their names from here."""
+"""The steps of a promotion, of a takeover and of a hand-over. A real run and a dry run both take them from here."""
 
 from collections.abc import Sequence
 from enum import Enum
@@ -22,6 +22,7 @@ class Stage(Enum):
     CONNECT = "wait for the cluster to connect with semi-sync", None, False
     WRITABLE = "make {new} writable", "new", False
     REJOIN = "make {old} a replica of the cluster", "old", True
+    FOLLOW = "make the cluster a standby of {new}", None, False
 
     def __init__(self, text: str, server: str | None, switchover_only: bool) -> None:
         self._text = text
@@ -35,6 +36,10 @@ class Stage(Enum):
         return Step(self._text.format(**names), seconds, server, statements)
 
 
-PROMOTION_STAGES: Final = tuple(stage for stage in Stage if stage is not Stage.CONFIRM)
-TAKEOVER_STAGES: Final = tuple(stage for stage in Stage if stage not in (Stage.CATCH_UP, Stage.READ_ONLY, Stage.REJOIN))
+_STOP_WRITES: Final = (Stage.READ_ONLY, Stage.DRAIN)
+_NEW_SOURCE: Final = (Stage.APPLY, Stage.PREPARE, Stage.SWITCH, Stage.RESET, Stage.CONNECT, Stage.WRITABLE)
+
+PROMOTION_STAGES: Final = (Stage.CHECK, Stage.CATCH_UP, *_STOP_WRITES, *_NEW_SOURCE, Stage.REJOIN)
+TAKEOVER_STAGES: Final = (Stage.CHECK, Stage.CONFIRM, Stage.DRAIN, *_NEW_SOURCE)
 """A standby cannot change its old source."""
+HAND_OVER_STAGES: Final = (*_STOP_WRITES, Stage.FOLLOW)

@@ -119,7 +119,7 @@ class ComparisonProcess(JobRunner):
         task = ComparisonTask(
             server=self._due.server,
             identity=self._due.identity,
-            source=(seen.reader.endpoint if seen.is_standby else None) or seen.source,  # a standby's has several
+            source=seen.origin.endpoint(seen.reader),
             source_identity=seen.metadata.source.key,
             admin=admin_settings(self._topology.settings()),
             external=self._topology.source_settings() if seen.is_standby else None,

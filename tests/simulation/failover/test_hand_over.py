@@ -71,6 +71,15 @@ def test_cluster_takes_its_source_back_from_a_server_that_is_still_its_replica(w
 
 
 @in_primary()
+def test_dry_runs_list_the_steps_that_then_run(world):
+    world.sleep(0.5)
+    for command in (world.hand_over, world.take_over):
+        planned = [step.text for step in command(dry_run=True).steps]
+        assert planned == [step.text for step in command().steps] != []
+        world.sleep()
+
+
+@in_primary()
 def test_errant_transaction_of_the_successor_is_named(world):
     world.sleep(0.5)
     stray = world.external.commit()

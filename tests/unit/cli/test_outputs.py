@@ -19,6 +19,7 @@ from kingbus_node.api.cluster import CopyProgress, Member
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
+from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE
 from kingbus_node.util.errors import CommandRejected
 
 GOLDEN = Path(__file__).parent / "outputs"
@@ -139,11 +140,13 @@ def test_narrow_terminal_breaks_no_word(name: str, columns: str, url: str) -> No
     assert not [word for word in left if "…" not in word]
 
 
-def test_primary_advises_the_shutdown_hook_once_with_failover_and_not_in_json(url, orders, monkeypatch):
+def test_primary_advises_the_shutdown_hook_only_in_the_plugin_and_not_in_json(url, orders, monkeypatch):
     managed = replace(orders.primary(), managed=True)
     monkeypatch.setattr(FakeCommands, "primary", lambda _: managed)
+    assert run(url, "source", "primary")[2] == ""  # on hosts, status names the servers that lack it
+    monkeypatch.setenv(PLUGIN_OPTIONS_VARIABLE, "")
     code, _, err = run(url, "source", "primary")
-    assert (code, err.count("source install-hook")) == (0, 1)
+    assert (code, err.count("source drain --print kubernetes")) == (0, 1)
     assert run(url, "source", "primary", "-o", "json")[2] == ""
 
 

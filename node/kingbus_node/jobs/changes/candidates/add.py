@@ -31,7 +31,8 @@ from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
 from kingbus_node.jobs.changes.candidates.preferences import Preferences, set_preferences
 from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
-from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
+from kingbus_node.jobs.changes.prepare.job import prepare_servers
+from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.location import Deployment

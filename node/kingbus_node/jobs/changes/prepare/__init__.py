@@ -6,7 +6,8 @@ creates the accounts, changes the settings that can change online, and logs in a
 it prints the remaining settings for my.cnf or the provider's console. Each run does only the work that is still
 missing.
 
-`preparation`      the order of the steps
+`job`              chooses the kind of `preparation`, which has the order of the steps
+`own_source`       the steps for a cluster whose first server is its source; `standby_servers` those for a standby
 `sessions`         logs in, and refuses failover where a provider or a group has its own
 `configuration`    plans the nodes' configuration; `jobs.cluster_files.kubernetes` turns it into manifests
 `standby`          tells a standby, all of whose servers are candidates, from a cluster with its own source
