@@ -1,13 +1,14 @@
 """``kingbus source errant``: the errant transactions that automatic rewinds have saved."""
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
 import click
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.failover import SavedErrant
 from kingbus_node.cli.binlogs.criteria import source_option
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
@@ -90,8 +91,11 @@ def _has_id(path: Path, file_id: str) -> bool:
 def apply_errant(job: JobOptions, form: Format, file_id: str, source: Address | None) -> None:
     """Commit saved errant transactions on the source, as one new transaction, and dismiss them.
 
-    Nothing is applied if one of their rows has changed since, or if a foreign key forbids a change or would cascade it.
+    Nothing is applied if one of their rows has changed since, or if a foreign key forbids a change or can cascade it.
     """
+    if _is_dismissed(job.client.saved_errant(), file_id):  # a second time could bring back rows that were deleted since
+        by_hand = Message("To make the changes by hand, read them with ", suggest("source errant fetch", file_id))
+        raise click.ClickException(printable(Message(f"{file_id} has been applied or dismissed already. ", by_hand)))
     with needs_node_extra():
         from kingbus_node.jobs.recovery.reapply import apply_saved
     with job.client.download_errant(file_id) as read, job.running(again="Run the same command again") as context:
@@ -99,6 +103,15 @@ def apply_errant(job: JobOptions, form: Format, file_id: str, source: Address | 
     job.client.dismiss_errant(file_id)
     said = f"Applied {counted(rows, 'row change')}." if rows else "The source already has these rows."
     print_result({"id": file_id, "rows": rows}, form, said)
+
+
+def _is_dismissed(saved: Sequence[SavedErrant], file_id: str) -> bool:
+    """Raises ClickException for an ID that is not listed."""
+    for one in saved:
+        if one.id == file_id:
+            return one.dismissed
+    problem = Message(f"there are no saved errant transactions {file_id!r}: see ", suggest("source errant list"))
+    raise click.ClickException(printable(problem))
 
 
 @errant.command("dismiss")
@@ -115,12 +128,11 @@ def dismiss_errant(client: AdminClient, form: Format, file_ids: tuple[str, ...],
     """
     if bool(file_ids) == dismiss_all:
         raise click.UsageError("give either IDs or --all")
-    known = {one.id: one.dismissed for one in client.saved_errant()}
-    if unknown := [name for name in file_ids if name not in known]:
-        problem = Message(f"there are no saved errant transactions {unknown[0]!r}: see ", suggest("source errant list"))
-        raise click.ClickException(printable(problem))
+    saved = client.saved_errant()
+    for file_id in file_ids:
+        _is_dismissed(saved, file_id)
     if dismiss_all:
-        chosen = [name for name, dismissed in known.items() if not dismissed]
+        chosen = [one.id for one in saved if not one.dismissed]
     else:
         chosen = list(dict.fromkeys(file_ids))  # each only once
     for file_id in chosen:

@@ -20,7 +20,7 @@ def failover_seconds(seen: Observation) -> float | None:
     The estimate is too low if the backlog holds larger transactions than the last ones, and too high if the candidate
     shares its processors with the source.
     """
-    if not seen.manages_source:
+    if not seen.manages_source or seen.has_stopped_undrained:
         return None
     candidate = next_source(seen)
     if candidate is None and seen.config.source.failover.mode == "manual":

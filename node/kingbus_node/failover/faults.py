@@ -265,11 +265,12 @@ def automatic_target(seen: Observation) -> Address | None:
         return None
     unconfirmed = f"{fault.text}, but no other node confirms that: not failing over"
     if (obstacle := failover_obstacle(seen)) is not None:
+        promote = promote_command(seen)
         anyway = Message("to fail over anyway, run ", promote_command(seen, "--accept-loss"))
         remove_cause = Message("remove the cause, or run ", suggest("source promote"))
         refusals = {
             Obstacle.NO_GTIDS: CommandRejected(str(why_no_failover(seen.state))),
-            Obstacle.SINGLE_NODE: CommandRejected(unconfirmed),
+            Obstacle.SINGLE_NODE: CommandRejected(unconfirmed, advice=Message("If it is lost, run ", promote)),
             Obstacle.UNDRAINED: CommandRejected(f"{seen.source} {UNDRAINED}", advice=Message("start it, or ", anyway)),
             Obstacle.UNPROTECTED: CommandRejected(f"{fault.text}, and was not protected", advice=anyway),
             Obstacle.NO_CANDIDATE: CommandRejected(

@@ -24,7 +24,7 @@ class FenceWatch:
     def __init__(self, server: ManagedServer, last: FencePoll) -> None:
         self._server = server
         self._poll = last
-        self._clients = set(last.applications)
+        self._sessions: dict[int, str] = {}
         self._due_at = runtime.monotonic() + _INTERVAL  # a failover may be waiting for the first poll
 
     def check(self, status: PolledServer, *, is_source: bool) -> FencePoll:
@@ -32,9 +32,10 @@ class FenceWatch:
         if runtime.monotonic() < self._due_at or status.unfinished:
             return self._poll
         self._due_at = runtime.monotonic() + _INTERVAL
-        earlier = self._clients
+        earlier = {*self._sessions.values(), *self._poll.applications}
         with contextlib.suppress(QueryError, Refused):  # the grant tables are locked, or not readable yet
             is_exposed = is_source and not status.dialect.has_super_read_only
-            self._clients = self._server.privileged_applications() if is_exposed else set()
-        self._poll = FencePoll(self._server.has_shutdown_hook(), tuple(sorted(earlier & self._clients)))
+            self._sessions = self._server.privileged_applications(self._sessions) if is_exposed else {}
+        lasting = earlier.intersection(self._sessions.values())
+        self._poll = FencePoll(self._server.has_shutdown_hook(), tuple(sorted(lasting)))
         return self._poll

@@ -362,7 +362,7 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
     if applications := poll.fence.applications:
         yield (
             f"{source} has clients that could go on writing there after a failover ({list_some(applications)}): "
-            "revoke SUPER, CONNECTION ADMIN and READ_ONLY ADMIN from them, or disconnect them"
+            "revoke SUPER, CONNECTION ADMIN and READ_ONLY ADMIN from them, and let them reconnect"
         )
     problems: list[Text | None] = [*status.risks, *status.blockers, why_starts_unfenced(source, status, state)]
     for problem in filter(None, dict.fromkeys(problems)):

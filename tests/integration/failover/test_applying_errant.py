@@ -1,5 +1,7 @@
 """Commits that clients saw succeed, and that a rewind has undone, keep the cluster degraded until a person decides."""
 
+import re
+
 import pytest
 from click.testing import CliRunner
 from support.failover.faults import promote_with_retry
@@ -60,12 +62,16 @@ def test_undone_commit_is_applied_only_to_the_rows_that_it_had_found(begin, rele
 
     assert "add --yes" in apply(code=1)
     new.sql(f"UPDATE {TABLE} SET count = count + 1 WHERE id = 2")
-    assert "were changed since" in apply("--yes", code=1)
+    assert "with the same keys" in apply("--yes", code=1)
     new.sql(f"UPDATE {TABLE} SET count = count - 1 WHERE id = 2", f"DELETE FROM {TABLE} WHERE id = 900")
     assert "has rejected a change" in apply("--yes", code=1)
     assert asks_for_decision() == bool(succeeded)
     new.sql(SCHEMA[1])
+    new.sql("CREATE USER dba", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO dba")
+    login.write_text("[client]\nuser=dba\n")
+    for _ in range(2):  # for the session, and for row events
+        new.sql(re.search("GRANT [^;]+", apply("--yes", code=1))[0])
     assert "Applied 2 row changes" in apply("--yes", code=0)
-    assert "already has" in apply("--yes", code=0)
+    assert "applied or dismissed already" in apply("--yes", code=1)
     assert_equal_replica(stage, old)
     wait_until(lambda: leader_status(stage)["verdict"]["state"] == "healthy", 60, "a healthy cluster")

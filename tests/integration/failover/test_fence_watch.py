@@ -43,6 +43,11 @@ def test_mariadb_is_unprotected_while_a_privileged_application_is_connected(begi
         with closing(source.connect(user="boss")) as boss:
             boss.query("USE shop")
             wait_until(lambda: "after a failover (boss@" in str(stage.view()["protected"]), 60, "the client's name")
+            source.sql("REVOKE ALL ON *.* FROM boss", "CREATE USER chief", "GRANT ALL ON *.* TO chief")
+            with closing(source.connect(user="chief")) as chief:  # its name shows that the grants were read again
+                chief.query("USE shop")
+                wait_until(lambda: "chief@" in str(stage.view()["protected"]), 60, "the second client's name")
+            assert "boss@" in str(stage.view()["protected"])
             assert stage.view()["protected"]["state"] == "unprotected"
         stage.wait_protected()
         dba.query("DO 0")

@@ -218,8 +218,8 @@ class _Modelled:
     def has_shutdown_hook(self):
         return True
 
-    def privileged_applications(self):
-        return set()
+    def privileged_applications(self, _known):
+        return {}
 
     def binlog_filters(self):
         return ()

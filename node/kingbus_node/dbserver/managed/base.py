@@ -283,8 +283,8 @@ class ManagedServer(ABC):
         """Return the applications that pass the fence: see `privileged_clients`. A dry run finds none."""
         return self._server.after_changes(lambda: watch_for_applications(self._server, self.cluster), set[str]())
 
-    def privileged_applications(self) -> set[str]:
-        return read_privileged_applications(self._server, self.cluster)
+    def privileged_applications(self, known: Collection[int]) -> dict[int, str]:
+        return read_privileged_applications(self._server, self.cluster, known)
 
     def has_shutdown_hook(self) -> bool:
         return read_shutdown_hook(self._server)

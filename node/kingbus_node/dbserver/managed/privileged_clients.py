@@ -46,11 +46,17 @@ def watch_for_applications(server: Queries, cluster: ClusterIdentity) -> set[str
     return set()
 
 
-def read_privileged_applications(server: Queries, cluster: ClusterIdentity) -> set[str]:
-    """Return the applications that would pass the fence, as user@host. Those on the socket cannot fail over."""
-    sessions = [one for one in read_clients(server, cluster) if _uses_data(one) and ":" in one.host]
+def read_privileged_applications(server: Queries, cluster: ClusterIdentity, known: Collection[int]) -> dict[int, str]:
+    """Return user@host by session id, for the applications that would pass the fence. Those on the socket cannot fail
+    over. The `known` sessions count whatever was revoked since, because a session keeps its global privileges.
+    """
+    sessions = [one for one in read_clients(server, cluster) if _has_user_data(one) and ":" in one.host]
     privileged = read_privileged_writers(server) if sessions else set()
-    return {session.client for session in sessions if session.user in privileged}
+    return {one.id: one.client for one in sessions if one.user in privileged or one.id in known}
+
+
+def _has_user_data(session: ServerSession) -> bool:
+    return session.database not in _NO_USER_DATA or _uses_data(session)
 
 
 def _uses_data(session: ServerSession) -> bool:

@@ -104,6 +104,10 @@ def _check(session: DbaSession, transactions: Sequence[Transaction]) -> list[Cha
     for transaction in transactions:
         if transaction.refusal is not None:
             raise transaction.refusal
+    has_super = session.dialect.super_implies_others and session.grants.has("SUPER")
+    if not has_super and (missing := session.grants.missing(session.dialect.replay_session_privileges)):
+        advice = f"Use another account, or as an administrator run: {session.grants.statement(missing)};"
+        raise CannotUndoError(f"{session.login.user} may not run BINLOG statements", Obstacle.SETTINGS, advice=advice)
     if denied := log_whole_rows(session):
         problem = f"{session.login.user} may not set {denied} for its session"
         raise CannotUndoError(problem, Obstacle.SETTINGS, advice="Use another account")
@@ -119,7 +123,8 @@ def _check(session: DbaSession, transactions: Sequence[Transaction]) -> list[Cha
 def _check_rows(session: DbaSession, tables: Sequence[ChangedRows], *, lock: bool) -> None:
     for rows in tables:
         if rows.fetch(session, lock=lock) != rows.before:
-            raise CannotUndoError(f"the same rows of {rows.table.name} were changed since", Obstacle.ROW_CHANGED)
+            problem = f"rows of {rows.table.name} with the same keys were inserted, changed or deleted since"
+            raise CannotUndoError(problem, Obstacle.ROW_CHANGED)
 
 
 def _have_result(session: DbaSession, tables: Sequence[ChangedRows]) -> bool:
