@@ -20,6 +20,7 @@ spec:
                     #
                     # It marks the server, waits for Kingbus to switch over, and fences the server whether or not that has happened.
                     # Arguments go to the client. The login is root with the password from the image's variables, or else the client's own.
+                    # With --announce as its first argument, it only tells the server that it has the hook, so that status can show that.
                     #   KINGBUS_DRAIN_TIMEOUT  seconds to wait for Kingbus (20)
                     #   KINGBUS_DRAIN_CLIENT   the client program (mariadb or mysql)
 
@@ -31,6 +32,12 @@ spec:
                     pause() {
                         sleep 0.2 2>/dev/null || sleep 1
                     }
+
+                    announces=
+                    if [ "${1:-}" = --announce ]; then
+                        announces=yes
+                        shift
+                    fi
 
                     # systemd also runs ExecStop after the server has ended by itself.
                     [ -n "${SERVICE_RESULT:-}" ] && [ -z "${MAINPID:-}" ] && exit 0
@@ -100,6 +107,11 @@ spec:
                         fence="offline_mode = 1"
                         ;;
                     esac
+
+                    if [ -n "$announces" ]; then
+                        sql 'SET GLOBAL kingbus_hook.key_cache_age_threshold = 100;' "$@" || fail "log in as an administrator"
+                        exit 0
+                    fi
 
                     mark="'/* kingbus: drained */'"
                     own="CAST(IFNULL(@@GLOBAL.$variable, '') AS BINARY)"
