@@ -374,7 +374,7 @@ def test_view_that_mariadb_breaks_with_its_character_set_is_stale(bed):
     stand_in = ("CREATE TABLE gone (a INT)", "CREATE OR REPLACE VIEW v AS SELECT a FROM gone", "DROP TABLE gone")
     differences = bed.changes("USE größe", *stand_in)
     bed.sql("DROP DATABASE größe")
-    assert len(differences) == (0 if bed.dialect.is_mariadb else 1)
+    assert len(differences) == (0 if bed.dialect.is_mariadb or bed.dialect.version < (8,) else 1)  # 5.7 breaks it too
 
 
 KEYS = {
