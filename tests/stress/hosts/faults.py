@@ -100,7 +100,10 @@ def _source_is_stopped(this: Round) -> None:
 
 
 def _source_reboots(this: Round, *, has_hook: bool, with_leader: bool) -> None:
-    """systemd shuts the host down in order. Without the hook, Kingbus must wait for its return."""
+    """systemd shuts the host down in order. Without the hook, Kingbus must wait for its return.
+
+    The third such return in ten minutes is a crash loop, and ends in a switchover.
+    """
     source = this.source
     drop_in = f"/etc/systemd/system/{source.unit}.d/kingbus-drain.conf"
     if not has_hook:
@@ -111,6 +114,7 @@ def _source_reboots(this: Round, *, has_hook: bool, with_leader: bool) -> None:
         this.wait_failover()
     else:
         time.sleep(_OUTAGE)
+        assert not this.has_failed_over(), "a source that has shut down without a drain was replaced"
     this.testbed.boot()
     this.wait_healthy()
 
@@ -242,8 +246,8 @@ FAULTS: Mapping[str, Fault] = {
     "stopped": Fault(_source_is_stopped, Outcome.FAILOVER, 1.5),
     "rebooted": _reboot(Outcome.FAILOVER, 3, has_hook=True, with_leader=False),
     "rebooted-with-leader": _reboot(Outcome.FAILOVER, 6, has_hook=True, with_leader=True),
-    "undrained": _reboot(Outcome.SOURCE_STAYS, _OUTAGE + 45, has_hook=False, with_leader=False),
-    "undrained-with-leader": _reboot(Outcome.SOURCE_STAYS, _OUTAGE + 45, has_hook=False, with_leader=True),
+    "undrained": _reboot(Outcome.EITHER, _OUTAGE + 45, has_hook=False, with_leader=False),
+    "undrained-with-leader": _reboot(Outcome.EITHER, _OUTAGE + 45, has_hook=False, with_leader=True),
     "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
     "source-and-leader-silent": Fault(
         _source_and_leader_go_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True
