@@ -6,7 +6,6 @@ from functools import partial
 from unittest.mock import patch
 
 from kingbus_node.config.schema import StandbySettings
-from kingbus_node.failover import end_of_writes, external_watch
 from kingbus_node.ingest import switch
 from kingbus_node.ingest.preflight import Preflight
 from kingbus_node.source.settings import seed
@@ -27,7 +26,6 @@ class ExternalSource(Server):
         super().__init__(scheduler, dialect, 9)
         self.role = None  # as a cluster
         self.purged = ""  # the GTIDs that it can no longer send
-        self.binlog_reads = 0  # apart from the source reader's
 
     @property
     def takes_writes(self):
@@ -57,19 +55,6 @@ class ExternalSource(Server):
         self.be_cluster(Role.PRIMARY, took_over_at=int(self.scheduler.unix_time))
 
 
-def _has_commits_after(connection, gtids):
-    """Stand in for the function that reads a server's binlog, and closes the connection."""
-    server = connection.server
-
-    def read():
-        server.binlog_reads += 1
-        return any(gtids_of(server.dialect, [one]).beyond(gtids) for one in server.binlog if not one.is_heartbeat)
-
-    found = connection.ask(read)
-    connection.close()
-    return found
-
-
 class Primary(Script):
     """A protected cluster whose ``source.standby`` names `external`, a read-only replica of it."""
 
@@ -92,11 +77,7 @@ class Primary(Script):
         def preflight(*_):
             return Preflight(self.external.address, None, "", self.external.purged)
 
-        with (
-            patch.object(end_of_writes, "has_commits_after", _has_commits_after),
-            patch.object(external_watch, "has_commits_after", _has_commits_after),
-            patch.object(switch, "run_preflight", preflight),
-        ):
+        with patch.object(switch, "run_preflight", preflight):
             yield
 
     def _tick(self):

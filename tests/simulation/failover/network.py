@@ -22,6 +22,7 @@ from kingbus_node.util.keepalive import PROBE_INTERVAL
 
 from . import sql
 from .scheduler import Event
+from .server import gtids_of
 
 _ROUND_TRIP = 0.004
 
@@ -172,6 +173,19 @@ class WatchSession(Session):
 
     def watches(self, server):
         return self.server is server and self._is_open and not (self._is_closed or self.is_lost)
+
+
+def has_commits_after(connection, gtids):
+    """Stand in for the function that reads a server's binlog, and closes the connection."""
+    server = connection.server
+
+    def read():
+        server.binlog_reads += 1
+        return any(gtids_of(server.dialect, [one]).beyond(gtids) for one in server.binlog if not one.is_heartbeat)
+
+    found = connection.ask(read)
+    connection.close()
+    return found
 
 
 def _upstream(server):

@@ -10,11 +10,12 @@ from random import Random
 from unittest.mock import patch
 
 from kingbus_node.dbserver import external_source
-from kingbus_node.failover import rejoin
+from kingbus_node.failover import end_of_writes, external_watch, rejoin
 from kingbus_node.healing import comparer, healer
 
 from . import dba, faults, regions
 from .checks import NOTICED_WITHIN, ViolationError
+from .network import has_commits_after
 from .node import Comparison, Rewind
 from .world import World
 
@@ -53,6 +54,8 @@ def run_world(world, script=None, *, must_recover=True):
         patch.object(healer, "RewindProcess", Rewind),
         patch.object(comparer, "ComparisonProcess", Comparison),
         patch.object(external_source, "read_behaviour", lambda session: session.ask(session.server.behaviour)),
+        patch.object(end_of_writes, "has_commits_after", has_commits_after),
+        patch.object(external_watch, "has_commits_after", has_commits_after),
         patch.object(rejoin, "plaintext_password", lambda *_: "secret"),
     ):
         try:

@@ -68,6 +68,7 @@ class Channel:
 
 class Server:
     cluster_uuid = CLUSTER_UUID  # of the nodes that it replicates from
+    binlog_reads = 0  # apart from the source reader's
 
     def __init__(self, scheduler, dialect, number):
         self.scheduler, self.dialect = scheduler, dialect

@@ -246,8 +246,8 @@ FAULTS: Mapping[str, Fault] = {
     "stopped": Fault(_source_is_stopped, Outcome.FAILOVER, 1.5),
     "rebooted": _reboot(Outcome.FAILOVER, 3, has_hook=True, with_leader=False),
     "rebooted-with-leader": _reboot(Outcome.FAILOVER, 6, has_hook=True, with_leader=True),
-    "undrained": _reboot(Outcome.EITHER, _OUTAGE + 45, has_hook=False, with_leader=False),
-    "undrained-with-leader": _reboot(Outcome.EITHER, _OUTAGE + 45, has_hook=False, with_leader=True),
+    "undrained": _reboot(Outcome.LIMITED_FAILOVER, _OUTAGE + 45, has_hook=False, with_leader=False),
+    "undrained-with-leader": _reboot(Outcome.LIMITED_FAILOVER, _OUTAGE + 45, has_hook=False, with_leader=True),
     "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 3, has_short_wait=True),
     "source-and-leader-silent": Fault(
         _source_and_leader_go_silent, Outcome.FAILOVER, HOST_DOWN_AFTER + 6, has_short_wait=True
