@@ -176,3 +176,24 @@ def test_nodes_keep_no_session_at_a_source_without_failover(world):
     world.configure(mode="off")
     world.sleep()
     assert [node.controller.source_watch.host_silence(world.db1.address) for node in world.nodes] == [None] * 3
+
+
+@pytest.mark.parametrize(
+    "delays", [pytest.param((0.5, 9), id="of a slow majority"), pytest.param((0.05, 0), id="just after the majority's")]
+)
+@simulated()
+def test_promotion_waits_for_the_answer_of_the_only_voter_that_saw_the_shutdown(world, delays):
+    world.sleep()
+    leader, witness, other = world.nodes
+    call_node = leader.call_node
+
+    def call_late(cluster, member, *arguments):
+        world.sleep(delays[member.name == other.name])
+        return call_node(cluster, member, *arguments)
+
+    world.cut(world.db1.name, [leader, other])
+    world.shut_down_undrained(world.db1)
+    world.sleep(5)
+    with patch.object(leader, "call_node", call_late):
+        assert "without a drain" in world.refusal("source promote db2:3306")
+    assert witness.controller.topology.seconds_since_shutdown(world.db1.address) is not None

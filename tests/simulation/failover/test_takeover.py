@@ -322,3 +322,9 @@ def test_refused_login_is_not_repeated_until_the_account_is_locked(world):
     world.network.on_request = lambda session: logins.append(session.server)
     world.sleep(5)
     assert world.external not in logins
+
+
+@in_standby()
+def test_standby_that_never_had_a_source_has_nothing_left_of_a_hand_over(world):
+    result = world.hand_over()
+    assert (result.already_done, result.warnings) == (True, [])

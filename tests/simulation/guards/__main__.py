@@ -26,6 +26,8 @@ HARMLESS = {
     "history.py open_rejoins: if running is None and last is None": "a fast path",
     "drain.py _make_durable: if not status.has_lossy_flush and (not must_sync_binlog)": "a fast path",
     "leader_mover.py _run_round: if not source_zone(self._topology.config, self._topology.metadata)": "a fast path",
+    "shutdown_witnesses.py observe: if seen.crashed_for is not None or not seen.is_protected": "a fast path",
+    "fence_watch.py check: if runtime.monotonic() < self._due_at or status.unfinished": "saves queries",
     "controller.py _run_promotion: if promotion is None": "narrows a type",
     "promotion.py _has_recovered: if failed is None or self._topology.is_standby": "narrows a type, and a fast path",
 }

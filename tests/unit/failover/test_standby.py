@@ -116,6 +116,15 @@ def test_writes_count_as_ended_only_on_evidence(found, has_ended, has_ended_if_s
     assert refuses_all_writes(seen, found) is is_final
 
 
+@pytest.mark.parametrize(
+    ("replication", "application_stopped", "advice"),
+    [(Replication.UNKNOWN, False, "REPLICATION CLIENT"), (Replication.BEHIND, True, "let it catch up")],
+)
+def test_source_that_may_be_a_replica_gets_the_advice_that_fits(replication, application_stopped, advice):
+    found = replace(CLOSED, replication=replication)
+    assert advice in why_writes_go_on(standby(), found, application_stopped=application_stopped)
+
+
 @pytest.mark.parametrize("stated", [None, "", "{}", '{"role": "of a later release"}', "[1]"])
 def test_cluster_with_an_unknown_role_counts_as_taking_writes(stated):
     assert ClusterRole.parse(stated).role is Role.PRIMARY
