@@ -2,7 +2,8 @@
 
 import os
 import time
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 
 import pymysql
 import pytest
@@ -41,6 +42,12 @@ def assert_fenced(server):
     run(server.binaries.dump.with_name("mysqladmin"), *login, "ping")  # the manual's probe still passes
 
 
+def is_unfenced(server):
+    with suppress(pymysql.OperationalError):  # a rejoin kills the sessions that it finds
+        return not server.value("SELECT @@offline_mode")
+    return False
+
+
 @pytest.mark.long(but=MYSQL)
 def test_package_upgrade_ends_and_leaves_no_errant_gtid(stage):
     source, candidate = roles(stage)
@@ -61,7 +68,7 @@ def test_package_upgrade_ends_and_leaves_no_errant_gtid(stage):
         assert server.value("SELECT plugin FROM mysql.user WHERE user = 'debian-sys-maint'") == "auth_socket"
         assert_fenced(server)
         stage.heal()
-        wait_until(lambda server=server: not server.value("SELECT @@offline_mode"), 90, "it to be an unfenced replica")
+        wait_until(partial(is_unfenced, server), 90, "it to be an unfenced replica")
         assert_equal_replica(stage, server)
 
 
