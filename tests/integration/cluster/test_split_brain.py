@@ -86,7 +86,7 @@ def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> Non
     assert not third.cluster.wait_readable(third.cluster.last_index + 1, deadline=new_deadline() - 118)
     assert [node.cluster.leader for node in (second, third)] == [None, None]
     expected = f"{first.name}; cannot vote with an empty data directory: {second.name}"
-    # On a busy machine, a node can take its peer for unreachable for a moment.
+    # The third node may not have learned yet that its peer is empty.
     wait_until(lambda: (third.cluster.waiting_for or "").endswith(expected), TIMEOUT, "the third node's advice")
     advice = f"leader; run `kingbus status` on {third.name}"
     wait_until(lambda: advice in (second.cluster.waiting_for or ""), TIMEOUT, "the empty node's advice")
