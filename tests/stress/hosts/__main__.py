@@ -1,7 +1,8 @@
 """``make hosts``: follow the README on six hosts, and inject faults under an application that writes through HAProxy.
 
 With ``--sites``, follow "Survive the loss of a site" on eight hosts in three sites, each with HAProxy and a writer, and
-lose sites and the links between them. It needs root. Example: ``--rounds 20 --seed 7 --flavor mariadb``.
+lose sites and the links between them. With ``--shared-hosts``, two of the nodes run on the database servers' hosts,
+which are rebooted. It needs root. Example: ``--rounds 20 --seed 7 --flavor mariadb``.
 """
 
 import argparse
@@ -24,8 +25,8 @@ from support.testbeds.long_runs import progress_printer
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
-from stress.hosts.faults import FAULTS, Fault, Outcome
-from stress.hosts.layouts import ONE_SITE, THREE_SITES
+from stress.hosts.faults import FAULTS, REBOOTS, Fault, Outcome
+from stress.hosts.layouts import ONE_SITE, SHARED_HOSTS, THREE_SITES
 from stress.hosts.observers import Application, Monitor
 from stress.hosts.rounds import Round
 from stress.hosts.site_faults import SITE_FAULTS
@@ -69,7 +70,7 @@ def _shuffled(names: Sequence[str], rng: random.Random) -> Iterator[str]:
 def _play(this: Round, name: str, results: Results) -> None:
     """Inject a fault, heal, and check. A lost commit, or a cluster that does not recover, raises."""
     testbed, fault, ended = this.testbed, _ALL_FAULTS[name], threading.Event()
-    if testbed.layout is ONE_SITE:
+    if testbed.layout.is_one_site:
         this.application.write_directly(this.source, ended)
     else:
         this.wait_zone_tolerance()
@@ -118,14 +119,20 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, help="default: each fault once")
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    parser.add_argument("--sites", action="store_true", help="three sites and their faults, instead of one")
+    layouts = parser.add_mutually_exclusive_group()
+    layouts.add_argument("--sites", action="store_true", help="three sites and their faults, instead of one")
+    layouts.add_argument("--shared-hosts", action="store_true", help="a node beside each database server, and reboots")
     parser.add_argument("--round-trip", type=float, default=20, metavar="MS", help="between two sites; default: 20")
     parser.add_argument("--faults", nargs="+", choices=_ALL_FAULTS, metavar="NAME", help="%(choices)s")
     parser.add_argument("--slack", type=float, default=0, help="seconds to add to each limit, for a busy machine")
     args = parser.parse_args()
-    faults = SITE_FAULTS if args.sites else FAULTS
+    args.layout, faults = ONE_SITE, FAULTS
+    if args.sites:
+        args.layout, faults = THREE_SITES, SITE_FAULTS
+    elif args.shared_hosts:
+        args.layout, faults = SHARED_HOSTS, REBOOTS
     if others := [name for name in args.faults or () if name not in faults]:
-        parser.error(f"{others[0]} is a fault of the run {'without' if args.sites else 'with'} --sites")
+        parser.error(f"{others[0]} is not one of this layout's faults: {', '.join(faults)}")
     # A documented limit: MariaDB has no table or counter that shows statements failing for lack of space.
     args.faults = args.faults or [name for name in faults if (name, args.flavor) != ("tablespace-full", Flavor.MARIADB)]
     return args
@@ -145,8 +152,7 @@ def main() -> None:
         logs = directory.with_name(f"{directory.name}-logs")
         logs.mkdir()
         log(f"seed {args.seed}, on {args.flavor}; the logs are in {logs}")
-        layout = THREE_SITES if args.sites else ONE_SITE
-        testbed = Testbed(args.flavor, layout, args.round_trip / 1000, directory, logs, cleanup, log)
+        testbed = Testbed(args.flavor, args.layout, args.round_trip / 1000, directory, logs, cleanup, log)
         testbed.set_up()
         cleanup.callback(results.show)
         _run_rounds(testbed, args, results)

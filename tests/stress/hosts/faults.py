@@ -108,8 +108,11 @@ def _source_reboots(this: Round, *, has_hook: bool, with_leader: bool) -> None:
     drop_in = f"/etc/systemd/system/{source.unit}.d/kingbus-drain.conf"
     if not has_hook:
         source.host.run(f"rm {drop_in}; systemctl daemon-reload")
+    if source.host in this.testbed.nodes:
+        this.move_leader_to(this.rng.choice([one for one in this.testbed.nodes if (one is source.host) == with_leader]))
+        assert (this.leader is source.host) == with_leader, f"the leadership has moved on to {this.leader.name}"
     with ThreadPoolExecutor() as threads:
-        list(threads.map(Host.shut_down, [source.host, this.leader] if with_leader else [source.host]))
+        list(threads.map(Host.shut_down, {source.host, this.leader} if with_leader else {source.host}))
     if has_hook:
         this.wait_failover()
     else:
@@ -260,3 +263,5 @@ FAULTS: Mapping[str, Fault] = {
     "rotation": Fault(_passwords_rotate, Outcome.UNNOTICED, 3),
     "quorum-lost": Fault(_quorum_is_lost, Outcome.SOURCE_STAYS, _OUTAGE + 5),
 }
+REBOOTS: Mapping[str, Fault] = {name: one for name, one in FAULTS.items() if name.startswith(("rebooted", "undrained"))}
+"""The faults for hosts that a node and a database server share."""

@@ -11,9 +11,14 @@ _NUMBERS = {name: number for number, name in enumerate((*NODES, *SERVERS, *APPS)
 
 @dataclass(frozen=True)
 class Layout:
-    """`sites`: the hosts of each site, which share a subnet."""
+    """`sites`: the hosts of each site, which share a subnet. `nodes`: the hosts that run a node."""
 
     sites: Mapping[str, Sequence[str]]
+    nodes: Sequence[str] = NODES
+
+    @property
+    def is_one_site(self) -> bool:
+        return len(self.sites) == 1
 
     @property
     def hosts(self) -> list[str]:
@@ -37,6 +42,8 @@ class Layout:
 
 
 ONE_SITE = Layout({"main": (*NODES, *SERVERS, "app")})
+SHARED_HOSTS = Layout({"main": (*SERVERS, "node-3", "app")}, nodes=(*SERVERS, "node-3"))
+"""Each database server shares its host with a node."""
 THREE_SITES = Layout(
     {"east": ("node-1", "db1", "app"), "west": ("node-2", "db2", "app-2"), "north": ("node-3", "app-3")}
 )

@@ -7,6 +7,7 @@ from functools import partial
 
 from kingbus_node.demo.waiting import wait_until
 from stress.hosts.databases import TABLE, Database
+from stress.hosts.machines import Host
 from stress.hosts.observers import Application, Client, Monitor, healthy_without_commits
 from stress.hosts.testbed import Testbed
 
@@ -48,11 +49,14 @@ class Round:
     def move_leader(self, site: str) -> None:
         """Make the node in a site the leader, before the fault begins."""
         (node,) = (node for node in self.testbed.nodes if node.site == site)
+        self.move_leader_to(node)
+        self.testbed.log(f"  the leader is in {self.leader.site}, and the source in {self.source.host.site}")
+
+    def move_leader_to(self, node: Host) -> None:
         if node is not self.testbed.leader():
             self.testbed.dba(f"kingbus leader transfer {node.name}")
             self.wait_healthy()
         self.leader = self.testbed.leader()
-        self.testbed.log(f"  the leader is in {self.leader.site}, and the source in {self.source.host.site}")
         self.began, self._dropped_before = time.monotonic(), self.application.dropped
 
     def wait_commit(self) -> None:

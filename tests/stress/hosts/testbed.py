@@ -24,7 +24,7 @@ from kingbus_node.failover.faults import MAX_FUTILE_FAILOVERS
 from kingbus_node.store.metadata import Metadata
 from stress.hosts.databases import ADMINISTRATOR, DATA, INSTALL_CLIENT, MYSQL_HOME, Database
 from stress.hosts.image import debian_image, kingbus_layer
-from stress.hosts.layouts import APPS, NODES, ONE_SITE, SERVERS, Layout
+from stress.hosts.layouts import APPS, NODES, SERVERS, Layout
 from stress.hosts.machines import Disk, Host
 from stress.hosts.networks import Network, connect_observer, connect_sites
 
@@ -72,7 +72,7 @@ class Testbed:
         self._networks = {
             site: cleanup.enter_context(closing(Network(f"{self._name}-{site}"))) for site in layout.sites
         }
-        if layout is not ONE_SITE:
+        if not layout.is_one_site:
             self.links = connect_sites(layout, self._networks, round_trip, cleanup)
             connect_observer(self._name, layout, self._networks, cleanup)
         disks = {name: cleanup.enter_context(closing(Disk(directory / f"{name}-disk"))) for name in SERVERS}
@@ -84,7 +84,7 @@ class Testbed:
             cleanup.callback(self.hosts[name].power_off)
         cleanup.callback(self.save_journals)
         self.apps = [self.hosts[name] for name in APPS if name in self.hosts]
-        self.app, self.nodes = self.apps[0], [self.hosts[name] for name in NODES]
+        self.app, self.nodes = self.apps[0], [self.hosts[name] for name in layout.nodes]
         self.servers = [Database(self.hosts[name], disks[name], flavor) for name in SERVERS]
 
     def set_up(self) -> None:
@@ -93,7 +93,7 @@ class Testbed:
         """
         self.log("booting the hosts, and installing the database servers")
         self.boot()
-        if self.layout is ONE_SITE:
+        if self.layout.is_one_site:
             self.app.enter_network()
         else:
             enter_namespace(self._name)
@@ -102,9 +102,14 @@ class Testbed:
         self.servers[0].create_application()
         self.app.run(INSTALL_CLIENT[self.flavor])
         self.app.run("umask 077; cat > .my.cnf", stdin=f"[client]\nuser={ADMINISTRATOR}\npassword={ADMINISTRATOR}\n")
-        if self.layout is ONE_SITE:
+        if self.layout.is_one_site:
             self.log("following the README")
-            prepare, *others = documented("README.md", "kingbus setup").splitlines()
+            commands = documented("README.md", "kingbus setup")
+            for usual, name in zip(NODES, self.layout.nodes, strict=True):
+                commands = commands.replace(usual, name)
+            if set(self.layout.nodes) & set(SERVERS):
+                commands = commands.replace("kingbus setup", "kingbus setup --port 3307")
+            prepare, *others = commands.splitlines()
             self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover automatic --rejoin rewind")
             self.dba("\n".join(others))
         else:
@@ -126,7 +131,7 @@ class Testbed:
 
     def heal(self) -> None:
         """End all faults of the network."""
-        if self.layout is ONE_SITE:
+        if self.layout.is_one_site:
             (network,) = self._networks.values()
             network.heal()
         else:
