@@ -25,6 +25,7 @@ from kingbus_node.jobs.cluster_files.setup.hosts import (
     SharedSettings,
     add_backup_units,
     check_reachable,
+    check_servers_ports,
     for_hosts,
     read_shared,
     resolve_hosts,
@@ -111,6 +112,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         notes.append(f"Kingbus can replicate from {_first_source(shared.source).endpoints[0]}. It is {version}.")
     with locked(directory):
         if is_adding:
+            check_servers_ports(hosts, shared)
             write(directory, hosts, shared)
         files = ClusterFiles(directory)
         add_backup_units(files)

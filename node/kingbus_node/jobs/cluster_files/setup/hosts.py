@@ -130,6 +130,18 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
     return local
 
 
+def check_servers_ports(hosts: Sequence[str], shared: SharedSettings) -> None:
+    """Raise SetupError if a node would listen on the host and port of a database server."""
+    nodes = {_address(host): host for host in hosts}
+    for server in (*shared.source.servers, *shared.source.standby.endpoints):
+        with contextlib.suppress(OSError, UnicodeError):  # only the nodes need to resolve a server's name
+            if server.port == shared.port and (host := nodes.get(_address(server.host))):
+                raise SetupError(
+                    f"the node on {host} would use the port of the database server {server}",
+                    advice=f"Give the nodes another port, as with --port {server.port + 1}",
+                )
+
+
 def is_this_machine(host: str) -> bool:
     try:
         return _can_bind(_address(host))
