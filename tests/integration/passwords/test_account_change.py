@@ -52,7 +52,7 @@ class Pair:
         with contextlib.ExitStack() as stack:
             sessions = [DbaSession(Login(dba), address(one), job=Job.ATTACH) for one in servers or self.servers]
             plans = [ServerPlan(stack.enter_context(contextlib.closing(session))) for session in sessions]
-            change = AccountChange(plans, user, OLD, new, has_failover=False, is_standby=False)
+            change = AccountChange(plans, user, OLD, new, has_failover=False, shares_accounts=True)
             change.check()
             yield change
 

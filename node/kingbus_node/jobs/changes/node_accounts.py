@@ -13,18 +13,20 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.managed.base import admin_settings
-from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.logins import is_standby
+from kingbus_node.jobs.copies.logins import node_account_host
 from kingbus_node.util.problems import Message
 
 
-def set_up_node_accounts(session: DbaSession, settings: SourceSettings, *, is_standby: bool = False) -> None:
-    """Create the accounts of the nodes' `settings`, or set their passwords. Raises OperationError and ServerError."""
-    _set_up(session, settings, [*_node_accounts(settings)], is_standby=is_standby)
+def set_up_node_accounts(session: DbaSession, settings: SourceSettings, host: str) -> None:
+    """Create the accounts of the nodes' `settings` with the host part `host`, or set their passwords.
+
+    Raises OperationError and ServerError.
+    """
+    _set_up(session, settings, [*_node_accounts(settings)], host)
 
 
 def set_up_restored_source(context: JobContext, session: DbaSession) -> None:
@@ -58,12 +60,11 @@ def _set_up_if_readable(context: JobContext, session: DbaSession, settings: Sour
             )
         )
         return
-    _set_up(session, settings, accounts, is_standby=bool(settings.standby.endpoints) and is_standby(context))
+    _set_up(session, settings, accounts, node_account_host(context.client, settings))
 
 
-def _set_up(session: DbaSession, settings: SourceSettings, accounts: list[NodeAccount], *, is_standby: bool) -> None:
+def _set_up(session: DbaSession, settings: SourceSettings, accounts: list[NodeAccount], host: str) -> None:
     has_failover = settings.failover.mode != "off"
-    host = STANDBY_HOST if is_standby else "%"
     planned = plan_accounts(ServerPlan(session), accounts, failover=has_failover, resets_passwords=True, host=host)
     for user, statements in planned.items():
         session.observer.step(f"Set up the account {user} on {session.address}")

@@ -33,7 +33,7 @@ from kingbus_node.jobs.changes.node_accounts import set_up_node_accounts
 from kingbus_node.jobs.changes.prepare.accounts import check_may_grant
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.logins import is_standby
+from kingbus_node.jobs.copies.logins import node_account_host
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
@@ -98,13 +98,13 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
         if not repairs:
             raise OperationError(Message.join("\n", work_left), Reason.LOGIN)
         _confirm(context, repairs)
-        # After a restart, no server may show any more that the accounts were a standby's.
-        as_standby = any(repair.has_standby_accounts for repair in repairs) or (
-            bool(settings.standby.endpoints) and is_standby(context)
-        )
+        if any(repair.has_standby_accounts for repair in repairs):
+            node_host = STANDBY_HOST
+        else:  # after a restart, no server may show any more that the accounts were a standby's
+            node_host = node_account_host(context.client, settings)
         for repair in repairs:
             with naming(repair.session.address):
-                repair.run(as_standby=as_standby)
+                repair.run(node_host)
         if not context.dry_run:
             _open_source(context, [str(repair.session.address) for repair in repairs if repair.has_started_fenced])
         return RestoreAccountsResult([repair.session.address for repair in repairs], work_left)
@@ -192,8 +192,8 @@ class _Repair:
         unstored = read_unstored_accounts(session) if self._needs_flush else ()
         self.ending_accounts = [account for account in unstored if not account.startswith(restored)]
 
-    def run(self, *, as_standby: bool) -> None:
-        """`as_standby`: the nodes' accounts get `STANDBY_HOST`, and any others of their names are left alone."""
+    def run(self, node_host: str) -> None:
+        """`node_host` is the host part of the nodes' accounts. Any others of their names are left alone."""
         session = self.session
         if self._needs_flush:  # CREATE USER refuses an account that is still in memory
             session.observer.step(f"Put the grant tables into effect on {session.address}")
@@ -207,7 +207,7 @@ class _Repair:
             session.observer.step(f"Set up the account {self._dba.user}@{host} on {session.address}")
             run_while_read_only(session, *allowing_hashes(session.variables(), [*self._dba_statements(host)]))
         # Last, because the nodes then open a fenced source.
-        set_up_node_accounts(session, self._settings, is_standby=as_standby)
+        set_up_node_accounts(session, self._settings, node_host)
 
     def _dba_statements(self, host: str) -> Iterator[str]:
         """Yield the statements that give the DBA's account its password, and the global privileges of this session."""

@@ -17,6 +17,7 @@ Adding a replica:
 
 In a standby cluster:
 
+`sources`            the cluster's own source and an external one, each as a type
 `logins`             chooses the login for the external source, which never gets the DBA's
 `standby`            checks that source
 `external_accounts`  puts that source's accounts beside the server's own

@@ -27,6 +27,7 @@ from kingbus_node.dbserver.managed.polling import read_boot
 from kingbus_node.dbserver.parallel_safety import ApplySource, apply_source
 from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.copies.follow import position_goal
+from kingbus_node.jobs.copies.sources import ExternalCluster, ExternalSource, OwnSource, Source
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
@@ -87,20 +88,20 @@ class ClusterView:
         return self.state.metadata.by_position
 
     @property
-    def is_standby(self) -> bool:
-        """Whether the source belongs to someone else, so that it is only read."""
-        return self.state.metadata.settings.standby
+    def source_kind(self) -> Source:
+        metadata = self.state.metadata
+        if not metadata.settings.standby:
+            return OwnSource(self.source)
+        return ExternalCluster(self.source) if metadata.source.clusters else ExternalSource(self.source)
 
     def is_external(self, server: Address) -> bool:
-        """Return whether the cluster is a standby, and does not manage the server. That may be the source under any
-        name, so it is never changed, and never gets the DBA's login.
-        """
-        return self.is_standby and (server == self.source or str(server) not in self.managed)
+        """Return whether a server may be someone else's. It is then never changed, and never gets the DBA's login."""
+        return self.source_kind.is_foreign(server, self.managed)
 
     @property
     def follows_cluster(self) -> bool:
         """Whether the cluster is a standby of another Kingbus cluster, which has no tables to copy or compare."""
-        return self.is_standby and bool(self.state.metadata.source.clusters)
+        return not self.source_kind.has_tables
 
     def name_for(self, replica: Dialect) -> str:
         """Return the name under which a replica knows the cluster: a server_uuid on MySQL, a server_id on MariaDB."""

@@ -137,7 +137,7 @@ def replace_data(
     position: Callable[[], FilePosition | None] = lambda: None,
     users: Collection[str] = (),
     keep_login: bool = False,
-    is_standby: bool = False,
+    shares_accounts: bool = True,
     only: Scope | None = None,
     lacks_data: bool = False,
 ) -> FillReport:
@@ -150,7 +150,7 @@ def replace_data(
     :param position: likewise returns the dump's binlog file and position, or None if the source has GTIDs
     :param users: the users that the command may log in as, besides the session's
     :param keep_login: the session's account stays as it is, whatever the dump has
-    :param is_standby: the server belongs to a standby cluster: see `OwnParts.remember`
+    :param shares_accounts: see `OwnSource.shares_accounts`
     :param only: if given, the dump has just these objects, and no accounts
     :param lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
     """
@@ -162,7 +162,9 @@ def replace_data(
         # `only` is given by a restore of single tables, and `keep_login` by a restore into a scratch server.
         own = None
         if not only:
-            own = OwnParts.remember(session, record.command, users, keep_login=keep_login, is_standby=is_standby)
+            own = OwnParts.remember(
+                session, record.command, users, keep_login=keep_login, shares_accounts=shares_accounts
+            )
         kept, rest = _split_off_loaded_tables(session, dump, expected, only)
         with _noting_failure(session, dump):
             report = _load(session, client, rest, own, connections, kept)

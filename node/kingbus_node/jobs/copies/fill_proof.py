@@ -9,7 +9,6 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -26,7 +25,7 @@ def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport, c
 
     `copied_at`: the `time.monotonic` before the copy was taken; None if an earlier run has taken it.
     """
-    accounts = uncopied_accounts(session) if cluster.is_standby else None
+    accounts = cluster.source_kind.uncopied_accounts(session)
     if accounts:
         session.observer.note(f"These accounts of the source differ on {session.address}: {'; '.join(accounts)}.")
     if not cluster.manages(session.address):
@@ -39,7 +38,8 @@ def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport, c
     session.observer.step(f"Tell the cluster that {session.address} equals the source")
     identity = read_identity(session).key
     failure = None
-    for _ in polling(_LEADER_WAIT if cluster.is_standby else _BRIEF_LEADER_WAIT, _POLL_INTERVAL, session.tick):
+    is_required = cluster.is_external(cluster.source)
+    for _ in polling(_LEADER_WAIT if is_required else _BRIEF_LEADER_WAIT, _POLL_INTERVAL, session.tick):
         seconds = time.time() if copied_at is None else time.monotonic() - copied_at
         try:
             cluster.client.record_comparison(
@@ -49,7 +49,7 @@ def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport, c
             failure = error
         else:
             return
-    if cluster.is_standby:
+    if is_required:
         raise OperationError(
             f"the cluster has not recorded that {session.address} equals the source",
             Reason.UNFINISHED,

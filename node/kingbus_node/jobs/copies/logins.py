@@ -4,8 +4,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.config.loader import configured_source
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import ON_KUBERNETES, Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -18,6 +20,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.roles import resolve
+from kingbus_node.jobs.copies.sources import ExternalSource, OwnSource
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
 
@@ -60,7 +63,7 @@ class ServerLogins:
     @property
     def for_copies(self) -> Login:
         """The login for a server that has got the accounts of a backup, or of one of the cluster's servers."""
-        return self._own if self._cluster.is_standby or self._given is None else self._given
+        return (self._given or self._own) if self._cluster.source_kind.shares_accounts else self._own
 
     def endpoint(self, server: Address) -> Endpoint:
         cluster = self._cluster
@@ -91,19 +94,24 @@ class ServerLogins:
             raise OperationError(summary, Reason.LOGIN, cause=error, advice=advice) from error
 
 
-def is_standby(context: JobContext) -> bool:
-    """Return whether a node says that its cluster is a standby."""
+def external_source(client: AdminClient) -> ExternalSource | None:
+    """Return the source, if a node says that its cluster is a standby."""
     with suppress(AdminError):  # a job that needs the cluster is going to report that
-        return context.client.status(local=True).is_standby
-    return False
+        if client.status(local=True).is_standby:
+            return ExternalSource(Address.parse(str(client.status().source.endpoint), MYSQL_PORT))
+    return None
+
+
+def node_account_host(client: AdminClient, settings: SourceSettings) -> str:
+    """Return the host part of the nodes' accounts, on a server of the cluster that has these `settings`."""
+    source = external_source(client) if settings.standby.endpoints else None
+    return (source or OwnSource).account_host
 
 
 def refuse_external_source(context: JobContext, server: Address) -> None:
     """Raise OperationError for the source of a standby. Call this before the DBA's login is sent to the server."""
-    if not is_standby(context):
-        return
-    source = Address.parse(str(context.client.status().source.endpoint), MYSQL_PORT)
-    if server == source or resolve(server) & resolve(source):
+    source = external_source(context.client)
+    if source is not None and (server == source.address or resolve(server) & resolve(source.address)):
         raise OperationError(
             f"{server} is the source of this standby cluster, and Kingbus only reads it",
             Reason.IN_USE,

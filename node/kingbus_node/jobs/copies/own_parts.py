@@ -28,11 +28,11 @@ class OwnParts:
         users: Collection[str],
         *,
         keep_login: bool = False,
-        is_standby: bool = False,
+        shares_accounts: bool = True,
     ) -> Self:
         """Return the parts as they were before the first run changed the server, and save them in its journal. `users`:
         those that the command logs in as, besides the session's. `keep_login`: the session's account is one of
-        the parts too. `is_standby`: likewise, and no login is to become the source's. Raises
+        the parts too. So it is without `shares_accounts`, where no login is to become the source's. Raises
         ServerError and OperationError.
         """
         saved = journal.read_attachment(session, Attachment.OWN_PARTS, lambda values: decode(cls, values))
@@ -40,10 +40,11 @@ class OwnParts:
         if isinstance(saved, cls):
             return saved
         has_copy = command is journal.Command.REBUILD
-        accounts = read_own_accounts(session, () if is_standby else {session.login.user, *users}, has_copy=has_copy)
+        replaced = {session.login.user, *users} if shares_accounts else ()
+        accounts = read_own_accounts(session, replaced, has_copy=has_copy)
         login = read_login_account(session)
         # A restore into a scratch server sets this, so that the next run can log in with the same account.
-        if (keep_login or is_standby) and login not in accounts:
+        if (keep_login or not shares_accounts) and login not in accounts:
             accounts.append(login)
         parts = cls(accounts, read_extensions(session), login)
         # A dry run must not show the password hashes.

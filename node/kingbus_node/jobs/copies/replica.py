@@ -305,7 +305,8 @@ class NewReplica:
         else:
             self._observer.step(f"Clone {plan.donor.address}, which is faster than a dump and keeps every bit")
         users = [self._logins.for_copies.user]
-        own = OwnParts.remember(session, plan.record.command, users, is_standby=self._cluster.is_standby)
+        shares_accounts = self._cluster.source_kind.shares_accounts
+        own = OwnParts.remember(session, plan.record.command, users, shares_accounts=shares_accounts)
         if own.accounts:
             self._observer.note(
                 f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
@@ -469,7 +470,7 @@ class NewReplica:
             accept_differences=self._options.accept_differences,
             position=lambda: binlog_position(plan),
             users=[self._logins.for_copies.user],
-            is_standby=self._cluster.is_standby,
+            shares_accounts=self._cluster.source_kind.shares_accounts,
         )
 
     def _skip_abandoned(self, plan: FinalPlan) -> None:
@@ -490,10 +491,10 @@ class NewReplica:
         session = self._session
         self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
         remove_channels(session)
-        if self._cluster.is_standby:  # the session's account is kept, and still needs its roles to create the nodes'
-            session.run(FLUSH_PRIVILEGES)
-        else:
+        if self._cluster.source_kind.shares_accounts:
             activate_accounts(session)
+        else:  # the session's account is kept, and still needs its roles to create the nodes'
+            session.run(FLUSH_PRIVILEGES)
         copy = self._server_with_copy(plan)
         plugin = semi_sync_plugin(copy) if _follows_clone(plan) else None  # the restart loads the donor's plugins
         settle_semi_sync(session, plugin or semi_sync_plugin(session), copy, is_needed=self._cluster.has_failover)

@@ -160,9 +160,9 @@ class _Planner:
             raise OperationError(
                 f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}",
                 Reason.SETTINGS,
-                advice="Use servers of the source's flavor" if cluster.is_standby else "",
+                advice="Use a server of the source's flavor",
             )
-        if cluster.is_standby:
+        if cluster.is_external(cluster.source):
             check_external_source(session, cluster)
         if not session.dialect.can_be_provisioned:
             raise OperationError(f"{name} is older than MySQL 5.7", Reason.SETTINGS, advice="Use a newer server")

@@ -46,13 +46,8 @@ def apply_saved(context: JobContext, file_id: str, chunks: Iterable[bytes], sour
     except BinlogError as error:
         raise OperationError(f"cannot read the errant transactions {file_id}", Reason.FILE, cause=error) from error
     cluster = read_cluster(context.client)
-    if cluster.is_standby:
-        raise OperationError(
-            f"this cluster is a standby, so Kingbus changes nothing on its source {cluster.source}",
-            Reason.IN_USE,
-            advice=_by_hand(file_id),
-        )
-    with closing(log_in(context.login, source or cluster.source, context.observer)) as session:
+    own = cluster.source_kind.own_server(instead=_by_hand(file_id))
+    with closing(log_in(context.login, source or own, context.observer)) as session:
         check_source(session, cluster)
         try:
             return _apply(context, session, transactions)

@@ -22,7 +22,7 @@ from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import Command, unfinished_command, unfinished_error
-from kingbus_node.jobs.copies.logins import is_standby
+from kingbus_node.jobs.copies.logins import external_source
 from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -49,7 +49,7 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
     login = _verifying_login(request)
     primary = context.client.primary()
     # The source is not open if it is fenced, read-only or unreachable. That of a standby never is.
-    if not (primary.open or is_standby(context)) or primary.promotion is not None:
+    if not (primary.open or external_source(context.client)) or primary.promotion is not None:
         raise OperationError(f"the source {primary.server} takes no writes, so it is not copied now", Reason.BUSY)
     cluster = read_cluster(context.client, [] if request.service is None else [request.service])
     with closing(DbaSession(login, server, context.observer, job=Job.FILL)) as session:
@@ -60,9 +60,9 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
             NewReplica(context, session, cluster, options).check(account)
 
         def finish() -> None:
-            set_up_node_accounts(session, request.settings, is_standby=cluster.is_standby)
+            set_up_node_accounts(session, request.settings, cluster.source_kind.account_host)
 
-        last_resort = _copy_of_donor(request) if cluster.is_standby else None
+        last_resort = _copy_of_donor(request) if cluster.is_external(cluster.source) else None
         options = backup_or_source(context, server, FillOptions(), check, last_resort)
         replica = NewReplica(context, session, cluster, options)
         report = replica.add(account, finish)

@@ -48,8 +48,7 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
         raise OperationError("the source is being replaced", Reason.BUSY, advice="Wait for that, and run this again")
     with contextlib.ExitStack() as stack:
         session = stack.enter_context(_session(context, request.server))
-        # A standby's source belongs to someone else.
-        source = None if context.client.status().is_standby else stack.enter_context(_session(context, cluster.source))
+        source = None if cluster.is_external(cluster.source) else stack.enter_context(_session(context, cluster.source))
         if command := unfinished_command(session):
             raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(cluster.source):

@@ -60,7 +60,7 @@ class AccountChange:
     old: bytes = field(repr=False)
     new: bytes = field(repr=False)
     has_failover: bool
-    is_standby: bool  # so the first of the `servers` is a candidate like the others
+    shares_accounts: bool  # see `OwnSource`. Otherwise the first of the `servers` is a candidate like the others
 
     def check(self) -> None:
         """Refuse unless the source has the account, and the DBA's account can change it wherever that is needed."""
@@ -107,7 +107,7 @@ class AccountChange:
         """Return whether each server has an account of its own, which no binlog changes."""
         source = self.servers[0]
         with naming(source.address):
-            return self.is_standby or any(account.host == STANDBY_HOST for account in self._accounts(source))
+            return not self.shares_accounts or any(account.host == STANDBY_HOST for account in self._accounts(source))
 
     def with_one_password(self) -> list[ServerPlan]:
         """Return the servers on which the new password replaces the old one at once."""

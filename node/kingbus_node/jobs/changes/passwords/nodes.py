@@ -62,13 +62,14 @@ class RunningNodes:
     def view(self) -> ClusterView:
         return read_cluster(self._client())
 
-    def is_standby(self) -> bool:
-        return self._client().status(local=True).is_standby
+    def shares_accounts(self) -> bool:
+        """Return whether the servers get their accounts from the source: see `OwnSource`."""
+        return not self._client().status(local=True).is_standby
 
     def servers(self) -> list[Address]:
         """Return the servers that the nodes log in to, the current source first. A standby's source is left out."""
         settings = self.files.config.source
-        if self.is_standby():
+        if not self.shares_accounts():
             return list(settings.servers)
         source = self._client().source()
         stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]

@@ -327,7 +327,7 @@ class Rotation:
         """Return the change of each account that has one of these secrets, unless its old password is gone."""
         has_failover = self._nodes.files.config.source.failover.mode != "off"
         return [
-            AccountChange(servers, user, change.old, change.new, has_failover, self._nodes.is_standby())
+            AccountChange(servers, user, change.old, change.new, has_failover, self._nodes.shares_accounts())
             for change in changes
             for user in change.secret.names(OwnerKind.ACCOUNT)
             if change.old is not None
@@ -358,7 +358,7 @@ class Rotation:
         )
         reader = read_user(self._nodes.files.config.source)
         with naming(source.address):
-            if self._nodes.is_standby() or cluster_host(source.session, reader) == STANDBY_HOST:
+            if not self._nodes.shares_accounts() or cluster_host(source.session, reader) == STANDBY_HOST:
                 outlook = Message(
                     "The nodes cannot log in there with the new passwords until you run ", RESTORE_ACCOUNTS
                 )

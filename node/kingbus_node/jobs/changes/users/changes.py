@@ -25,9 +25,10 @@ from kingbus_node.jobs.changes.users.query_as import QueryAs
 from kingbus_node.jobs.cluster_files.files import Place
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.sources import source_in
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
-from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import mention, shell_words, suggest
 
@@ -293,19 +294,14 @@ class _UsersChange:
     @contextlib.contextmanager
     def _source(self) -> Iterator[tuple[ServerPlan, Sequence[Address]]]:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
-        if self._client.stale or not (endpoint := self._status.source.endpoint):
+        if self._client.stale or not self._status.source.endpoint:
             raise OperationError(
                 "the cluster cannot tell which server is its source",
                 Reason.CLUSTER,
                 advice=Message("See ", suggest("status")),
             )
-        if self._status.is_standby:
-            raise OperationError(
-                f"the cluster is a standby, and changes no account on its source {endpoint}. Nothing was changed",
-                Reason.IN_USE,
-                advice=Message("Leave the user's query_as account as it is until after ", mention("source take-over")),
-            )
-        address = Address.parse(endpoint, MYSQL_PORT)
+        wait = Message("Leave the user's query_as account as it is until after ", mention("source take-over"))
+        address = source_in(self._status).own_server(instead=wait)
         settings = self._files.config.source
         candidates = [one for one in settings.servers if one != address and settings.failover.mode != "off"]
         login = self._context.login

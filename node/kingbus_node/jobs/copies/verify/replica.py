@@ -25,10 +25,9 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
-from kingbus_node.jobs.copies.external_accounts import uncopied_accounts
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import unfinished_command, unfinished_error
-from kingbus_node.jobs.copies.logins import Endpoint, ServerLogins, is_standby, refuse_external_source
+from kingbus_node.jobs.copies.logins import Endpoint, ServerLogins, external_source, refuse_external_source
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
 from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
@@ -72,7 +71,7 @@ class _ReplicaCheck:
         self._context = context
         other_file = request.source_defaults_file
         self._login = context.login if other_file is None else Login.read(other_file)  # for the other servers
-        self._standby = read_cluster(context.client) if is_standby(context) else None
+        self._standby = read_cluster(context.client) if external_source(context.client) else None
         self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
         self._notes: list[Text] = []
         self._unmatched = set(request.patterns)  # the patterns that no table has matched so far
@@ -237,7 +236,7 @@ class _ReplicaCheck:
         clears = is_equal and self._request.clears_mark
         # Without failover, and without a doubt to settle, the cluster has no use for the result.
         if is_conclusive and (doubt or cluster.has_failover):
-            accounts = uncopied_accounts(self._sessions[0]) if cluster.is_standby and is_equal else None
+            accounts = cluster.source_kind.uncopied_accounts(self._sessions[0]) if is_equal else None
             try:
                 self._client.record_comparison(
                     identity, time.monotonic() - started, equal=is_equal, clear_mark=clears, uncopied_accounts=accounts

@@ -22,6 +22,7 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
+_WAIT_FOR_SERVER: Final = "Try again when one of its own servers has been filled and has caught up"
 
 
 def choose_server(context: JobContext, check: Callable[[Address, Login], object], job: Job) -> tuple[Address, Login]:
@@ -37,9 +38,9 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
             "cannot choose a server", Reason.CLUSTER, cause=as_clause(error), advice="Or name one with --from"
         ) from error
     if cluster.by_position:  # the archive has the source's binlog positions, which a replica's dump would not have
-        _refuse_external_source(cluster)
-        note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
-        return cluster.source, context.login
+        source = cluster.source_kind.own_server(instead=_WAIT_FOR_SERVER)
+        note(f"Backing up the source {source}, because it has no GTIDs.")
+        return source, context.login
     # A replica with `tables` gets the binlogs through a table filter, so it lacks rows.
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
     server_ids = {replica.server_id for replica in replicas}
@@ -59,18 +60,9 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         else:
             note(f"Backing up the replica {address}.")
             return address, login
-    _refuse_external_source(cluster)
-    note(f"Backing up the source {cluster.source}, because no proved replica fits.")
-    return cluster.source, context.login
-
-
-def _refuse_external_source(cluster: ClusterView) -> None:
-    if cluster.is_standby:
-        raise OperationError(
-            f"no server of this standby cluster can be backed up, and its source {cluster.source} is someone else's",
-            Reason.BUSY,
-            advice="Try again when a server has been filled and has caught up",
-        )
+    source = cluster.source_kind.own_server(instead=_WAIT_FOR_SERVER)
+    note(f"Backing up the source {source}, because no proved replica fits.")
+    return source, context.login
 
 
 def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:

@@ -121,6 +121,7 @@ class _Rewind:
             # The leader chose the server before this process locked it, and much may have changed in between.
             if held := _why_left_alone(server):
                 return held
+            can_compare = not server.cluster.is_external(server.cluster.source)
             comparison = SourceComparison(server, lambda: _source_of(server.cluster, login), accept_differences=False)
             try:
                 RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
@@ -130,13 +131,13 @@ class _Rewind:
             except CannotUndoError as error:
                 # A server that shuts down can cause any refusal. Then this query fails, and the leader tries again.
                 session.value("SELECT 1")
-                if isinstance(error, UnprovableError) and server.cluster.is_standby:
+                if isinstance(error, UnprovableError) and not can_compare:
                     return _needs_login(server, error)
                 if is_passing(error):  # `run` then handles it as a failure of this attempt
                     raise
                 return _refused(server, error)
             # The server has rejoined, but has the mark that it is not compared. In a standby, only a user can do that.
-            if comparison.why_not_compared and not server.cluster.is_standby:
+            if comparison.why_not_compared and can_compare:
                 raise OperationError(
                     "it has not been compared with the source", Reason.NOT_COMPARED, cause=comparison.why_not_compared
                 )
@@ -159,7 +160,7 @@ class _Rewind:
 
 
 def _source_of(cluster: ClusterView, admin: Login) -> Endpoint:
-    if cluster.is_standby:
+    if cluster.is_external(cluster.source):
         raise OperationError("the nodes' admin account is not sent to an external source", Reason.LOGIN)
     return Endpoint(admin, cluster.source)
 

@@ -57,7 +57,7 @@ class NewCopy:
         position = self._replica().rebuild(before_changes)
         if position is None:
             return None
-        if self._cluster.is_standby:  # the server has kept the DBA's and the nodes' accounts
+        if not self._cluster.source_kind.shares_accounts:  # the server has kept the DBA's and the nodes' accounts
             return position
         file = self._options.source_defaults_file
         if file is not None:

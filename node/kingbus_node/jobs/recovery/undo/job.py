@@ -33,18 +33,15 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     """
     login = context.login
     cluster = read_cluster(context.client)
-    if cluster.is_standby:
-        raise OperationError(
-            f"this cluster is a standby, so Kingbus changes nothing on its source {cluster.source}",
-            Reason.IN_USE,
-            advice="Undo the transactions after the takeover, or if the source is a Kingbus cluster, with that cluster",
-        )
+    source = cluster.source_kind.own_server(
+        instead="Undo the transactions after the takeover, or if the source is a Kingbus cluster, with that cluster"
+    )
     wanted: NamedTransactions | UndoSearch
     if isinstance(request.transactions, UndoSearch):
         wanted = request.transactions
     else:
         wanted = _parse(request.transactions, cluster.flavor)
-    with closing(log_in(login, request.source or cluster.source, context.observer)) as session:
+    with closing(log_in(login, request.source or source, context.observer)) as session:
         undo = UndoRun(context, request, session, cluster)
         try:
             undo.run(wanted)
