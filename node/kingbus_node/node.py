@@ -259,7 +259,7 @@ class Node:
         recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, connections.take_filtered)
         logins = StaleLogins(cluster, connections.stale_logins)
         failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users, logins.current)
-        errant_files = ErrantFiles(config, cluster, self._archive)
+        errant_files = ErrantFiles(config, cluster, self._archive, lambda: self._log.state.metadata)
         healer = Healer(
             failover.topology, failover.doubts, NodeServices(cluster, connections, errant_files, self._find)
         )

@@ -27,6 +27,7 @@ _ServerAddress = Annotated[str, AfterValidator(lambda text: with_port(text, MYSQ
 _PATTERNS = {
     "cluster_id": "1 to 64 letters, digits or dashes",
     "archive": "1 to 64 letters, digits or dashes",
+    "id": "12 hexadecimal digits",
     "disk": "the node's incarnation, up to 19 digits (disk in GET /v1/status)",
     "segment": "the name of a segment file, such as 00000000000000000001.log",
 }
@@ -222,6 +223,15 @@ class RejoinCheckRequest(_Body):
     server_id: int = Field(ge=0, lt=2**32, description="Its server_id.")
 
 
+class ErrantUpload(_Body):
+    """The query parameters that describe a file of errant transactions."""
+
+    id: str = Field(pattern=r"^[0-9a-f]{12}$", description="the first 12 digits of the file's SHA-256")
+    server: _ServerAddress = Field(description="the HOST:PORT of the server that has them")
+    gtids: str = Field(description="their GTIDs")
+    transactions: int = Field(ge=0, lt=2**63, description="their number")
+
+
 class ComparisonRequest(_Body):
     """The result of `kingbus replicas verify` on a candidate."""
 
@@ -265,6 +275,15 @@ async def read_body[BodyT: _Body](request: web.Request, model: type[BodyT]) -> B
         document: object = json.loads(content)
     except (ValueError, RecursionError) as error:  # RecursionError: nested too deeply
         raise CommandRejected(f"expected a JSON object as body: {error}", Rejection.MALFORMED) from error
+    return _validate(document, model)
+
+
+def read_query[BodyT: _Body](request: web.Request, model: type[BodyT]) -> BodyT:
+    """Parse the query parameters of a request whose body is a file. Raises ``CommandRejected`` with 422."""
+    return _validate(dict(request.query), model)
+
+
+def _validate[BodyT: _Body](document: object, model: type[BodyT]) -> BodyT:
     try:
         body = model.model_validate(document)
     except ValidationError as error:

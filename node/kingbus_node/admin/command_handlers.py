@@ -6,6 +6,7 @@ import itertools
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
@@ -20,13 +21,15 @@ from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.responses import json_response, typed_response
 from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
-from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.cluster.forwarding import LeaderlessError
+from kingbus_node.healing.errant_files import MAX_BYTES
 from kingbus_node.util.adapters import to_json_value
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.typed_json import encode
 
 _THREADS = 8
 _START_TIMEOUT = 10.0
@@ -187,6 +190,21 @@ class CommandHandlers:
         if body.uncopied_accounts is not None:
             record = partial(record, body.uncopied_accounts)
         return await self._run_no_content(request, record)
+
+    async def keep_errant(self, request: web.Request) -> web.Response:
+        about = bodies.read_query(request, bodies.ErrantUpload)
+        saved = SavedErrant(about.id, about.server, 0, int(time.time()), about.transactions, about.gtids, 0, None, ())
+        if request.body_exists:
+            if (request.content_length or MAX_BYTES + 1) > MAX_BYTES:
+                raise web.HTTPRequestEntityTooLarge(MAX_BYTES, request.content_length or 0)
+            with self._node.errant_files.temporary_file() as path:
+                with path.open("wb") as file:
+                    async for chunk in request.content.iter_any():
+                        await asyncio.to_thread(file.write, chunk)
+                    size = file.tell()
+                file_id, archive, nodes = await self._run(request, lambda: self._node.errant_files.keep(path))
+            saved = replace(saved, id=file_id, bytes=size, archive=archive, nodes=nodes)
+        return await self._run_no_content(request, lambda: self._commands.list_errant(encode(saved)))
 
     async def dismiss_errant(self, request: web.Request) -> web.Response:
         return await self._run_no_content(request, lambda: self._commands.dismiss_errant(request.match_info["id"]))

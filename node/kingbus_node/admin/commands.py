@@ -12,7 +12,7 @@ from inspect import signature
 from types import MethodType
 from typing import Concatenate, Final, cast
 
-from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving, UserFilter
 from kingbus_node.api.source import SourceDetails, WaitsFor
@@ -29,9 +29,10 @@ from kingbus_node.cluster.proofs import has_proof, without_proof
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.history import lost_by_promotion
 from kingbus_node.failover.leader_zone import preferred_to
 from kingbus_node.failover.nodes import node_addresses, replica_address
-from kingbus_node.healing.errant_files import with_dismissed
+from kingbus_node.healing.errant_files import with_dismissed, with_saved
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import settings_view, source_view
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, SourceSwitcher, as_rejection
@@ -49,6 +50,7 @@ from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.tokens import TokenError, TokenFile
+from kingbus_node.util.typed_json import decode
 from kingbus_node.util.waiting import polling
 
 _QUERY_RPC: Final = "look"
@@ -300,6 +302,15 @@ class AdminCommands:
     def attach(self, server: str) -> None:
         """Start replication on a server for the command that is rewinding or rebuilding it."""
         self._failover.rejoin(server, provisioning=True)
+
+    @_on_leader("list_errant")
+    def list_errant(self, record: Json) -> None:
+        """List the `SavedErrant` of a rewind or a rebuild by hand, and keep the cluster degraded over it."""
+        leader_term = self._cluster.leader_term()
+        saved = decode(SavedErrant, record)
+        promotion = lost_by_promotion(self._log.state, self._config, Address.parse(saved.server))
+        listed = replace(saved, promotion=promotion or 0, may_be_seen=True)
+        self._ingest.metadata.commit(leader_term, lambda old: with_saved(old, listed), "the saved transactions")
 
     @_on_leader("dismiss_errant")
     def dismiss_errant(self, file_id: str) -> None:

@@ -45,7 +45,7 @@ SCHEMAS: Final[Mapping[str, str]] = {
     "Promoted": "The result of a promotion, or of its dry run.",
     "Protection": "Whether the source could fail now without losing a commit, and a candidate could replace it.",
     "RejoinCheck": "What the cluster knows about a server that may be rewound or rebuilt.",
-    "SavedErrant": "A file of errant transactions, which an automatic rewind saved before it undid them.",
+    "SavedErrant": "A file of errant transactions, which a rewind saved before it undid them.",
     "ServerHealth": "The state of a managed server: the source, a candidate or a read replica.",
     "Source": "The state of replication from the source.",
     "SourceDetails": "The source's settings and replication status.",
@@ -342,6 +342,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "accounts": "The users with which the cluster logs in to the server.",
         "statements": "The SQL with which the leader would point the server at the cluster, without the password.",
         "obstacle": "Why the leader cannot point the server at the cluster; empty if it can.",
+        "may_be_seen": "Clients may have seen its errant transactions succeed, so the cluster is to keep them.",
     },
     "Replica": {
         "id": "Identifies the replica here, in metrics and for `DELETE`: its server_uuid, else `server-<id>`, else "
@@ -587,7 +588,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "last_failover": "The last failover; null if there was none.",
         "later_promotion": "The last promotion, if it came after `last_failover`: a switchover, or any promotion by a "
         "leader of an earlier release.",
-        "saved_errant": "The files that automatic rewinds have saved in the last 30 days, oldest first.",
+        "saved_errant": "The files that rewinds have saved in the last 30 days, oldest first.",
         "query_connections": "This node's pass-through connections to the source.",
         "config": "The state of this node's configuration. A node that cannot reload it lacks this field.",
         "is_standby": "The source belongs to someone else, and the cluster only reads it.",

@@ -34,6 +34,7 @@ _FILES = {
     "gtids": "leave out the files before the first that can have one of these GTIDs",
     "limit": "return at most this many files",
 }
+_ERRANT = {name: f"{field.description}; required" for name, field in bodies.ErrantUpload.model_fields.items()}
 _FORGET = {"forget": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
 
 
@@ -114,7 +115,9 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               commands.check_rejoin, RejoinCheck, bodies.RejoinCheckRequest, by="leader"),
         Route("POST", "/v1/source/comparisons", "Record that a candidate was compared with the source",
               commands.record_comparison, body=bodies.ComparisonRequest, by="leader"),
-        Route("GET", "/v1/source/errant/{id}", "Download the errant transactions that an automatic rewind has saved",
+        Route("POST", "/v1/source/errant", "Keep the errant transactions of a rewind by hand: the body is their binlog "
+              "file of up to 1 GiB, or empty", commands.keep_errant, query=_ERRANT, by="leader"),
+        Route("GET", "/v1/source/errant/{id}", "Download the errant transactions that a rewind has saved",
               queries.errant_file, media=BINLOG),
         Route("POST", "/v1/source/errant/{id}/dismiss", "End the alert about saved errant transactions",
               commands.dismiss_errant, by="leader"),

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from itertools import dropwhile
+from pathlib import Path
 from typing import Final, cast
 from urllib.parse import quote, urlencode
 
@@ -13,7 +14,15 @@ from kingbus_node.api import verification
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
 from kingbus_node.api.connection import AdminConnection, AdminError, RefusedError
-from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
+from kingbus_node.api.failover import (
+    MAX_ERRANT_BYTES,
+    DrainResult,
+    Primary,
+    PromotionResult,
+    RejoinCheck,
+    SavedErrant,
+    errant_id,
+)
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
@@ -197,6 +206,15 @@ class AdminClient(AdminConnection):
                 "--admin"
             )
         return self._list(SavedErrant, self.last_json)
+
+    def keep_errant(self, path: Path, server: str, gtids: str, transactions: int) -> str:
+        """Hand the cluster a file of errant transactions, and return its ID. One that is too large is only listed."""
+        with path.open("rb") as file:
+            file_id = errant_id(file)
+        query = urlencode({"id": file_id, "server": server, "gtids": gtids[:1000], "transactions": transactions})
+        body = path if path.stat().st_size <= MAX_ERRANT_BYTES else None
+        self._request("POST", f"/v1/source/errant?{query}", body, COMMAND_TIMEOUT)
+        return file_id
 
     def download_errant(self, file_id: str) -> Download:
         return self._stream(f"/v1/source/errant/{_segment(file_id)}", COMMAND_TIMEOUT)

@@ -171,7 +171,7 @@ class AdminConnection:
             yield from map(json.loads, response)
 
     def _request(
-        self, method: str, path: str, body: Mapping[str, object] | None = None, seconds: float | None = None
+        self, method: str, path: str, body: Mapping[str, object] | Path | None = None, seconds: float | None = None
     ) -> bytes:
         spinner = contextlib.nullcontext() if seconds is None else self._display.waiting(self.url)
         with spinner, self._open(method, path, body, seconds) as response, self._reading(path, NoResponseError):
@@ -186,10 +186,9 @@ class AdminConnection:
 
     @contextlib.contextmanager
     def _open(
-        self, method: str, path: str, body: Mapping[str, object] | None, seconds: float | None
+        self, method: str, path: str, body: Mapping[str, object] | Path | None, seconds: float | None
     ) -> Iterator[http.client.HTTPResponse]:
-        data = None if body is None else json.dumps(body).encode()
-        headers = self._headers(has_body=data is not None)
+        headers = self._headers(body)
         self._unreachable = {}
         self._stale_nodes = {}
         self.stale = ""
@@ -208,7 +207,10 @@ class AdminConnection:
                     connection.connect()
                     is_connected = True
                     connection.sock.settimeout(timeout)
-                    connection.request(method, base + path, data, headers)
+                    if isinstance(body, Path):
+                        connection.request(method, base + path, opened.enter_context(body.open("rb")), headers)
+                    else:
+                        connection.request(method, base + path, None if body is None else json.dumps(body), headers)
                     response = opened.enter_context(connection.getresponse())
                 except (OSError, http.client.HTTPException) as error:
                     self._unreachable[self.url] = error
@@ -227,12 +229,14 @@ class AdminConnection:
                 yield response
                 return
 
-    def _headers(self, *, has_body: bool) -> dict[str, str]:
+    def _headers(self, body: Mapping[str, object] | Path | None) -> dict[str, str]:
         headers = {"Accept": ACCEPT, "Connection": "close"}
         headers[USER_HEADER] = quote(reported_user()[:_MAX_USER], safe="@", errors="replace")
         if self.command_name:
             headers[COMMAND_HEADER] = quote(self.command_name)
-        if has_body:
+        if isinstance(body, Path):
+            headers |= {"Content-Type": "application/octet-stream", "Content-Length": str(body.stat().st_size)}
+        elif body is not None:
             headers["Content-Type"] = "application/json"
         if self._token:
             headers["Authorization"] = authorization(self._token)

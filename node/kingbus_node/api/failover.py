@@ -1,11 +1,15 @@
 """The responses about the managed servers: protection, promotions, drains and rejoins."""
 
+import hashlib
+import io
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
-from typing import Literal
+from typing import Final, Literal
 
 from kingbus_node.util.problems import Text
+
+MAX_ERRANT_BYTES: Final = 1 << 30  # of the errant transactions that a node keeps
 
 ProtectionState = Literal["off", "protected", "unprotected"]
 
@@ -181,6 +185,7 @@ class RejoinCheck:
     accounts: Sequence[str]
     statements: Sequence[str]
     obstacle: Text
+    may_be_seen: bool = False
 
 
 class RejoinState(StrEnum):
@@ -231,3 +236,10 @@ class SavedErrant:
     @property
     def awaits_decision(self) -> bool:
         return self.may_be_seen and not self.dismissed
+
+
+def errant_id(file: io.BufferedReader) -> str:
+    """Return the ID of a file of errant transactions that has just been opened, and go back to its start."""
+    digest = hashlib.file_digest(file, "sha256")
+    file.seek(0)
+    return digest.hexdigest()[:12]

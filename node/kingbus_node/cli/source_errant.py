@@ -1,4 +1,4 @@
-"""``kingbus source errant``: the errant transactions that automatic rewinds have saved."""
+"""``kingbus source errant``: the errant transactions that rewinds have saved."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.failover import SavedErrant
+from kingbus_node.api.failover import SavedErrant, errant_id
 from kingbus_node.cli.binlogs.criteria import source_option
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
@@ -27,10 +27,10 @@ _CHUNK = 1 << 20
 
 @click.group("errant")
 def errant() -> None:
-    """List, fetch, apply and dismiss the errant transactions that Kingbus has automatically undone on former sources.
+    """List, fetch, apply and dismiss the errant transactions that Kingbus has undone on former sources.
 
-    After a failover, the former source may have transactions that the new source lacks. With source.failover.rejoin set
-    to rewind, Kingbus saves them to a file for you to review, and undoes them.
+    After a failover, the former source may have transactions that the new source lacks. An automatic rewind saves them
+    in the cluster for you to review. So does a rewind or a rebuild by hand, if clients may have seen them succeed.
     """
 
 
@@ -75,9 +75,9 @@ def _checked_chunks(read: Callable[[int], bytes], file_id: str) -> Iterator[byte
 
 
 def _has_id(path: Path, file_id: str) -> bool:
-    """Return whether a file is an earlier download of these transactions. An ID is the start of their SHA-256."""
+    """Return whether a file is an earlier download of these transactions."""
     with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest().startswith(file_id)
+        return errant_id(file) == file_id
 
 
 @errant.command("apply")

@@ -327,7 +327,9 @@ def _saved_errant_rows(saved: Sequence[SavedErrant]) -> dict[str, Message]:
 
 
 def saved_where(saved: SavedErrant) -> str:
-    return f"in {saved.archive}" if saved.archive else f"on {', '.join(saved.nodes)}"
+    if saved.archive:
+        return f"in {saved.archive}"
+    return f"on {', '.join(saved.nodes)}" if saved.nodes else "only in the file of the command that undid them"
 
 
 def _format_promotion(promotion: LastFailover | LastPromotion) -> str:

@@ -147,6 +147,17 @@ def may_have_seen_errant(state: LogState, promotion: int) -> bool:
     return state.flavor is not Flavor.MYSQL or not was_protected
 
 
+def lost_by_promotion(state: LogState, config: Config, server: Address) -> int | None:
+    """Return the promotion that has left a server with errant transactions that clients may have seen succeed. Return
+    None if there is none, or if the server has been a replica since.
+    """
+    metadata = state.metadata | open_rejoins(state.metadata, config, 0)  # the stored records trail a promotion
+    record = metadata.rejoins.get(str(server))
+    if record is None or record.state in (RejoinState.REJOINED, RejoinState.REWOUND):
+        return None
+    return record.promotion if may_have_seen_errant(state, record.promotion) else None
+
+
 def _stored_failover(metadata: Metadata, source: str) -> StoredFailover | None:
     announced = metadata.next_failover
     return announced if announced is not None and announced.to == source else metadata.last_failover

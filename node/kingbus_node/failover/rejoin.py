@@ -19,7 +19,7 @@ from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.parallel_apply import describe_serial
 from kingbus_node.dbserver.parallel_change import plan_set_up
 from kingbus_node.failover.dry_run import recorded_statements
-from kingbus_node.failover.history import close_rejoin
+from kingbus_node.failover.history import close_rejoin, lost_by_promotion
 from kingbus_node.failover.logins import stale_login
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.observation import Observation
@@ -80,6 +80,7 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
         accounts=sorted({read_user(settings), read_user(admin_settings(settings))}),
         statements=statements,
         obstacle=obstacle,
+        may_be_seen=lost_by_promotion(state, seen.config, endpoint) is not None,
     )
 
 

@@ -1,4 +1,4 @@
-"""Keeps the errant transactions that an automatic rewind undoes: in the archive, or else on a majority of the nodes.
+"""Keeps the errant transactions that a rewind undoes: in the archive, or else on a majority of the nodes.
 
 A file's ID is the start of its SHA-256, so every copy can be checked. `Metadata.saved_errant` lists the files, but
 their contents never enter the log. Between nodes, a request is a line with ``store ID SIZE`` and then the file, which
@@ -7,7 +7,6 @@ is answered by a line with the error or ``ok``; or a line with ``fetch ID``, whi
 
 import contextlib
 import hashlib
-import io
 import logging
 import re
 import shutil
@@ -21,7 +20,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from kingbus_node.api.failover import SavedErrant
+from kingbus_node.api.failover import MAX_ERRANT_BYTES, SavedErrant, errant_id
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.options import REJOIN_KEY
@@ -44,9 +43,10 @@ if TYPE_CHECKING:  # only a node with an archive imports it
 logger = logging.getLogger(__name__)
 
 MAX_AGE: Final = 30 * 86400
-MAX_BYTES: Final = 1 << 30
+MAX_BYTES: Final = MAX_ERRANT_BYTES
 MAX_LISTED: Final = 50
 
+_MAX_GTIDS: Final = 200  # characters in the metadata
 _STREAM: Final = "errant"
 _ID: Final = re.compile(r"[0-9a-f]{12}")
 _CHUNK: Final = 1 << 20
@@ -57,10 +57,15 @@ _PRUNE_INTERVAL: Final = 3600.0
 
 
 def with_saved(metadata: Metadata, saved: SavedErrant) -> Changes:
-    """Return the change that lists a new file, and drops the oldest ones beyond the limits."""
-    newest = [saved, *(one for one in reversed(metadata.saved_errant) if one.id != saved.id)][:MAX_LISTED]
+    """Return the change that lists a new file. Beyond the limits, it drops the oldest ones that await no decision."""
+    saved = replace(saved, gtids=saved.gtids[:_MAX_GTIDS])
+    newest = [saved, *(one for one in reversed(metadata.saved_errant) if one.id != saved.id)]
     totals = accumulate(0 if one.archive else one.bytes for one in newest)
-    kept = [one for one, total in zip(newest, totals, strict=True) if one.archive or total <= MAX_BYTES]
+    kept = [
+        one
+        for number, (one, total) in enumerate(zip(newest, totals, strict=True))
+        if one.awaits_decision or (number < MAX_LISTED and (one.archive or total <= MAX_BYTES))
+    ]
     return Metadata.saved_errant.to(kept[::-1])
 
 
@@ -86,13 +91,6 @@ def _unknown(file_id: str, problems: Sequence[Text] = ()) -> CommandRejected:
     return CommandRejected(f"there are no saved errant transactions {file_id!r}", Rejection.NOT_FOUND, advice=advice)
 
 
-def _id_of(file: io.BufferedReader) -> str:
-    """Return the ID of a file that has just been opened, and go back to its start."""
-    digest = hashlib.file_digest(file, "sha256")
-    file.seek(0)
-    return digest.hexdigest()[:12]
-
-
 def _chunks(file: BinaryIO) -> Iterator[bytes]:
     with file:
         yield from iter(partial(file.read, _CHUNK), b"")
@@ -101,7 +99,10 @@ def _chunks(file: BinaryIO) -> Iterator[bytes]:
 class ErrantFiles(Background):
     """This node's access to the files. Thread-safe. Call `start` and `stop` once."""
 
-    def __init__(self, config: Config, cluster: Cluster, archive: ArchiveClient | None) -> None:
+    def __init__(
+        self, config: Config, cluster: Cluster, archive: ArchiveClient | None, metadata: Callable[[], Metadata]
+    ) -> None:
+        self._metadata = metadata
         self._directory = config.node.data_dir / "errant"
         self._min_free = config.storage.min_free_bytes
         self._cluster = cluster
@@ -115,6 +116,12 @@ class ErrantFiles(Background):
         shutil.rmtree(workspace, ignore_errors=True)
         workspace.mkdir()
         return workspace
+
+    @contextlib.contextmanager
+    def temporary_file(self) -> Iterator[Path]:
+        """Yield an empty file for a transfer. Raises OSError."""
+        with tempfile.NamedTemporaryFile(dir=self._create_directory(), prefix=".", delete_on_close=False) as file:
+            yield Path(file.name)
 
     def _create_directory(self) -> Path:
         self._directory.mkdir(0o700, exist_ok=True)
@@ -132,7 +139,7 @@ class ErrantFiles(Background):
         """
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(path.unlink)
-            file_id = _id_of(cleanup.enter_context(path.open("rb")))
+            file_id = errant_id(cleanup.enter_context(path.open("rb")))
             problems: list[Text] = []
             if self._archive is not None:
                 try:
@@ -189,14 +196,15 @@ class ErrantFiles(Background):
         self.prune(runtime.time())
 
     def prune(self, now: float) -> None:
-        """Delete this node's oldest files beyond `MAX_AGE` and `MAX_BYTES`."""
+        """Delete this node's oldest files beyond `MAX_AGE` and `MAX_BYTES`, unless they await a decision."""
+        awaited = {self._path(one.id) for one in self._metadata().saved_errant if one.awaits_decision}
         with contextlib.suppress(OSError):  # there is no directory yet, or another thread is pruning
             files = [(path, path.stat()) for path in self._directory.iterdir() if path.is_file()]
             total = 0
             for path, stat in sorted(files, key=lambda file: -file[1].st_mtime):
                 if not path.name.startswith("."):  # a temporary file displaces none
                     total += stat.st_size
-                if total > MAX_BYTES or now - stat.st_mtime >= MAX_AGE:
+                if path not in awaited and (total > MAX_BYTES or now - stat.st_mtime >= MAX_AGE):
                     path.unlink()
 
     def _run(self) -> None:
@@ -219,11 +227,11 @@ class ErrantFiles(Background):
             places.append(("the archive", self._archive.fetch_errant))
         for name, fetch in places:
             try:
-                with tempfile.NamedTemporaryFile(dir=self._create_directory(), prefix=".") as file:
-                    fetch(file_id, path := Path(file.name))
+                with self.temporary_file() as path:
+                    fetch(file_id, path)
                     if not path.stat().st_size:
                         continue
-                    if _id_of(copy := path.open("rb")) == file_id:
+                    if errant_id(copy := path.open("rb")) == file_id:
                         return _chunks(copy)
                     copy.close()
                     problems.append(f"{name}: its copy is damaged")

@@ -27,7 +27,6 @@ from kingbus_node.util.errors import CommandRejected
 _FORGET_RPC: Final = "forget-replica"
 _RPC_TIMEOUT: Final = 2.0
 _BARRIER_TIMEOUT: Final = 10.0
-_MAX_GTIDS: Final = 200  # characters in the metadata
 
 FindGtid = Callable[[str], tuple[str, int]]
 """Returns the file and the position of a transaction in the cluster's binlogs. Raises CommandRejected."""
@@ -119,7 +118,7 @@ class RewindProcess(JobRunner):
             promotion=self._promotion,
             time=int(runtime.time()),
             transactions=transactions,
-            gtids=gtids[:_MAX_GTIDS],
+            gtids=gtids,
             bytes=size,
             archive=archive,
             nodes=nodes,

@@ -6,7 +6,16 @@ import pytest
 from click.testing import CliRunner
 from support.failover.faults import promote_with_retry
 from support.failover.healing import leader_status, wait_rejoin, with_table
-from support.failover.rejoining import CHANGE, TABLE, assert_equal_replica, roles, waiting_commit
+from support.failover.rejoining import (
+    CHANGE,
+    TABLE,
+    assert_equal_replica,
+    crash,
+    rejoin,
+    roles,
+    waiting_commit,
+    write_errant,
+)
 from support.failover.testbed import MARIADB, MYSQL
 
 from kingbus_node.cli.app import main
@@ -75,3 +84,33 @@ def test_undone_commit_is_applied_only_to_the_rows_that_it_had_found(begin, rele
     assert "applied or dismissed already" in apply("--yes", code=1)
     assert_equal_replica(stage, old)
     wait_until(lambda: leader_status(stage)["verdict"]["state"] == "healthy", 60, "a healthy cluster")
+
+
+@pytest.mark.parametrize(
+    ("action", "nodes"), [("--rewind", 1), pytest.param("--rebuild", 3, marks=pytest.mark.long)], ids=str
+)
+def test_commit_that_was_undone_by_hand_keeps_the_cluster_degraded(begin, action, nodes):
+    stage = with_table(begin(MARIADB, nodes=nodes))
+    old, new = roles(stage)
+    crash(stage, old, CHANGE)
+    old.start()
+    copy = ("--from", stage.name(new), "--yes") if action == "--rebuild" else ()
+    follower = max(stage.cluster.nodes, key=lambda node: node.name != leader_status(stage)["leader"])
+    admin = f"--admin=http://127.0.0.1:{follower.admin_port}"
+    done = rejoin(stage, old, action, admin, *copy)
+    stage.wait_protected()
+    status = leader_status(stage)
+    (saved,) = status["saved_errant"]
+    assert (status["verdict"]["state"], len(saved["nodes"])) == ("degraded", nodes)
+    assert f"kingbus source errant apply {saved['id']}" in done.text
+
+    (login := stage.dba.directory / "root.cnf").write_text("[client]\nuser=root\n")
+    applied = CliRunner().invoke(
+        main, ["source", "errant", "apply", saved["id"], "--yes", admin, f"--defaults-file={login}"]
+    )
+    assert (applied.exit_code, new.sql(ROWS[0])) == (0, APPLIED[0]), applied.output
+    wait_until(lambda: leader_status(stage)["verdict"]["state"] == "healthy", 60, "a healthy cluster")
+
+    write_errant(old, f"DELETE FROM {TABLE} WHERE id = 3")  # no client of the source has seen that
+    rejoin(stage, old, "--rewind")
+    assert len(leader_status(stage)["saved_errant"]) == 1

@@ -12,6 +12,7 @@ import pytest
 from stress.failovers import Failovers
 from support.clients.raw import dumping, file_command
 from support.failover.faults import acknowledges, promote_with_retry
+from support.failover.rejoining import is_unfenced
 from support.failover.testbed import (
     MARIADB,
     MYSQL,
@@ -494,7 +495,7 @@ def test_restarted_source_does_not_wait_for_blocked_candidate(begin: Callable[..
         node = stage.cluster.running[0]
         promote_until(lambda: "apply the whole log" in str(stage.view()), stage, node, other, "the promotion to wait")
         source.start()
-        wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
+        wait_until(lambda: is_unfenced(source), 60, "the source to be opened")
 
 
 def test_rejoin_never_copies_a_foreign_replication_source(begin: Callable[..., FailoverEnv]) -> None:

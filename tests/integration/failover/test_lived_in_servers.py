@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pymysql
 import pytest
+from support.failover.rejoining import is_unfenced
 from support.failover.testbed import (
     MARIADB,
     MYSQL,
@@ -84,7 +85,7 @@ def test_xa_and_import_survive_promotions(begin, mysql):
     with pytest.raises(pymysql.OperationalError, match="offline mode"):
         first.connect(user=APPLICATION)
     second.sql("XA COMMIT 'x'")
-    wait_until(lambda: first.value("SELECT @@offline_mode") == 0, 60, "the fence to end")
+    wait_until(lambda: is_unfenced(first), 60, "the fence to end")
 
     import_dump(second, 1)
     with supervised(first):

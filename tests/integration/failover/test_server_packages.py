@@ -2,14 +2,23 @@
 
 import os
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 
 import pymysql
 import pytest
 from support.commands import KINGBUS, kingbus, run
 from support.failover.package_upgrade import ACCOUNT, PAGE, upgrade
-from support.failover.rejoining import CHANGE, TABLE, assert_equal_replica, crash, rejoin, roles, start_stage
+from support.failover.rejoining import (
+    CHANGE,
+    TABLE,
+    assert_equal_replica,
+    crash,
+    is_unfenced,
+    rejoin,
+    roles,
+    start_stage,
+)
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
 from support.manual.documents import statements
 
@@ -40,12 +49,6 @@ def assert_fenced(server):
     assert refusal.value.args[0] == OFFLINE
     login = ("--no-defaults", "--host=127.0.0.1", f"--port={server.port}", f"--user={APPLICATION}")
     run(server.binaries.dump.with_name("mysqladmin"), *login, "ping")  # the manual's probe still passes
-
-
-def is_unfenced(server):
-    with suppress(pymysql.OperationalError):  # a rejoin kills the sessions that it finds
-        return not server.value("SELECT @@offline_mode")
-    return False
 
 
 @pytest.mark.long(but=MYSQL)

@@ -198,6 +198,12 @@ def assert_equal_replica(stage, server):
     stage.wait_protected()
 
 
+def is_unfenced(server):
+    with suppress(pymysql.OperationalError):  # a rejoin kills the sessions that it finds
+        return not server.value("SELECT @@offline_mode")
+    return False
+
+
 def state(server):
     """Return what a refused command must leave as it is."""
     queries = (f"SELECT * FROM {TABLE}", "SHOW DATABASES", "SELECT @@read_only, @@server_id")

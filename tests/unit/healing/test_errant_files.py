@@ -54,18 +54,25 @@ def test_commits_that_clients_may_have_seen_stay_listed_until_they_are_dismissed
     assert ids(metadata | without_expired(metadata, 2 * MAX_AGE)) == []
 
 
+def test_commits_that_clients_may_have_seen_are_not_displaced():
+    newer = [replace(SAVED, id=f"{number:012}", bytes=MAX_BYTES) for number in range(MAX_LISTED)]
+    assert ids(listed(replace(SAVED, may_be_seen=True), *newer)) == [SAVED.id, newer[-1].id]
+
+
 def test_node_deletes_its_oldest_files_beyond_the_limits(tmp_path):
     config = Config.model_validate({"node": {"data_dir": tmp_path}, "source": {"endpoints": ["db1"], "user": "repl"}})
-    files = ErrantFiles(config, MagicMock(), None)
+    files = ErrantFiles(config, MagicMock(), None, lambda: listed(replace(SAVED, id="d", may_be_seen=True)))
     directory = files.empty_workspace().parent
     for age, name in enumerate("abc"):
         with (directory / name).open("wb") as file:
             file.truncate(MAX_BYTES // 2)  # sparse
         os.utime(directory / name, (MAX_AGE, MAX_AGE - age))
+    (directory / "d.binlog").touch()  # it awaits a decision
+    os.utime(directory / "d.binlog", (0, 0))
     files.prune(MAX_AGE)
-    assert sorted(path.name for path in directory.iterdir()) == ["a", "b", "work"]
+    assert sorted(path.name for path in directory.iterdir()) == ["a", "b", "d.binlog", "work"]
     files.prune(2 * MAX_AGE - 1)
-    assert sorted(path.name for path in directory.iterdir()) == ["a", "work"]
+    assert sorted(path.name for path in directory.iterdir()) == ["a", "d.binlog", "work"]
 
 
 @pytest.mark.parametrize("size", [1, PART_BYTES, PART_BYTES + 1])

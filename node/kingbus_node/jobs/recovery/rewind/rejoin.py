@@ -30,6 +30,7 @@ from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.suggestions import suggest
 
 _FENCING_SECONDS: Final = 2.0
 
@@ -103,10 +104,20 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
     with closing(log_in(logins, address, context.observer, "--source-defaults-file", job)) as session:
         cluster = read_cluster(context.client, fill.nodes)
         server = ReturningServer(session, _LeaderClient(context.client, address), cluster)
-        run = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
+        run = RejoinRun(server, request.account, request.save_dir, partial(_keep, context, server))
         if request.rebuild:
             return _rebuild(context, run, server, fill)
         return _rewind(run, server, _comparison(context, server, request))
+
+
+def _keep(context: JobContext, server: ReturningServer, path: Path, result: RejoinResult) -> str:
+    """Keep the errant transactions. The cluster gets those that clients may have seen, and is degraded over them."""
+    if server.check.may_be_seen:
+        file_id = context.client.keep_errant(path, str(server.address), result.errant_gtids, result.transactions)
+        apply, dismiss = (suggest(f"source errant {action}", file_id) for action in ("apply", "dismiss"))
+        warning = "Clients may have seen them succeed, so the cluster is degraded until you run "
+        context.observer.note(Message(warning, apply, " or ", dismiss, "."))
+    return context.keep_file(path)
 
 
 def _comparison(context: JobContext, server: ReturningServer, request: RejoinRequest) -> SourceComparison:
