@@ -121,3 +121,20 @@ def test_statement_is_told_from_a_message(code, is_found):
 )
 def test_condition_is_told_from_a_count(code, is_found):
     assert any(multiplications_by_a_boolean(ast.parse(code))) == is_found
+
+
+def test_no_error_is_taken_for_a_missing_file():
+    """`util.files` has functions that raise. A directory entry's method does too, and the demo decides nothing."""
+
+    def checks(module):
+        for node in ast.walk(module):
+            if (
+                isinstance(node, ast.Attribute)
+                and node.attr in ("is_file", "is_dir")
+                and ast.unparse(node.value) != "item"
+            ) or (isinstance(node, ast.Call) and not node.args and getattr(node.func, "attr", "") == "exists"):
+                yield node.lineno
+
+    places = violations(checks)
+    assert places, "the rule does not even find those of the demo"
+    assert [place for place in places if not place.startswith(("node/kingbus_node/demo/", "bench/", "operator/"))] == []

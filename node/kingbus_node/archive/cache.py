@@ -21,6 +21,7 @@ from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreErr
 from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import Segment, derive_index
+from kingbus_node.util.files import exists
 
 logger = logging.getLogger(__name__)
 
@@ -133,7 +134,7 @@ class ArchiveCache:
         return known
 
     def _download(self, first: int) -> None:
-        if log_path(self.directory, first).exists():
+        if exists(log_path(self.directory, first)):
             return
         found = self.catalog.entries(first)
         if found is None:

@@ -15,6 +15,7 @@ import numpy as np
 
 from kingbus_node.archive.bucket import PAGE, Bucket
 from kingbus_node.archive.format import object_name
+from kingbus_node.util.files import exists
 
 NO_END: Final = 1 << 62  # beyond every entry
 _RESCAN_INTERVAL: Final = 3600.0  # seconds for which a large directory is taken to change only at its end
@@ -116,9 +117,9 @@ class DirectoryListing(ObjectListing):
                 return False
             if index < self._firsts[-PAGE]:
                 oldest = self._firsts[bisect_right(self._firsts, index)]  # the oldest objects expire first
-                return (self._root / object_name(self.directory, oldest)).exists()
+                return exists(self._root / object_name(self.directory, oldest))
             newest = object_name(self.directory, self._firsts[-1])
-            while (first := self._following(newest)) and (self._root / object_name(self.directory, first)).exists():
+            while (first := self._following(newest)) and exists(self._root / object_name(self.directory, first)):
                 self._firsts.append(first)
                 newest = object_name(self.directory, first)
             # A change after the creation of that object may be an upload that follows a gap.

@@ -16,6 +16,7 @@ from obstore.store import AzureStore, GCSStore, LocalStore, S3Store
 
 from kingbus_node.archive.store_errors import BucketError, describe
 from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.text_files import read_text
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ def create_store(settings: ArchiveSettings) -> Store:
     """Create the client for ``archive.url``, without contacting the store. Raises BucketError."""
     url = urlsplit(settings.url or "")
     if url.scheme == "file":
-        if not Path(url.path).is_dir():
+        if not is_dir(Path(url.path)):
             raise BucketError(f"archive.url {settings.url}: no such directory. Is its file system mounted?")
         return LocalStore(url.path)
     bucket = url.netloc

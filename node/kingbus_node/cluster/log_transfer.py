@@ -45,6 +45,7 @@ from kingbus_node.store.transfer import (
     StagedLog,
     segment_offers,
 )
+from kingbus_node.util.files import exists
 
 logger = logging.getLogger(__name__)
 
@@ -195,7 +196,7 @@ class Copier:
         self._held_snapshot: tuple[str, Install] | None = None
         self._not_before = 0.0
         self.progress: CopyProgress | None = None  # of the running copy
-        self._has_leftovers = (log.directory / INCOMING).exists()  # whether an incomplete copy has left files behind
+        self._has_leftovers = exists(log.directory / INCOMING)  # whether an incomplete copy has left files behind
         self._clearing: threading.Thread | None = None
 
     def close(self) -> None:
@@ -266,7 +267,7 @@ class Copier:
     def result(self) -> tuple[StagedLog | None, tuple[str, Install] | None]:
         """Return the copied log and the held-back (peer, snapshot), either may be None, and reset for the next copy."""
         found = self._staged, self._held_snapshot
-        self._has_leftovers = (self._log.directory / INCOMING).exists()
+        self._has_leftovers = exists(self._log.directory / INCOMING)
         self._staged = self._held_snapshot = self._thread = self.progress = None
         self._not_before = time.monotonic() + _RETRY_SECONDS
         self._journal.copying = False

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Literal, Self
 from urllib.parse import quote, urlsplit
 
+from kingbus_node.util.files import is_file
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.tls_errors import clear_tls_errors
 
@@ -56,7 +57,7 @@ class ServiceApi:
     ) -> Self | None:
         """Return the client for this pod, or None outside Kubernetes or without a mounted token."""
         host = environ.get("KUBERNETES_SERVICE_HOST")
-        if not host or not (account / "token").is_file():
+        if not host or not is_file(account / "token"):
             return None
         address = f"[{host}]" if ":" in host else host
         namespace = environ.get("POD_NAMESPACE") or (account / "namespace").read_text().strip()

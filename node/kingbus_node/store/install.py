@@ -16,6 +16,7 @@ from kingbus_node.store.durable import fsync_directory, write_atomically
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.marks import MARK_NAME
 from kingbus_node.store.segment import index_path, list_segments, log_path
+from kingbus_node.util.files import exists
 
 INCOMING = "incoming"
 MARKER_NAME = "adopt"
@@ -32,8 +33,8 @@ def finish_install(directory: Path) -> None:
     """Complete a pending replacement, if there is one. Raises OSError or CorruptLogError."""
     marker = directory / MARKER_NAME
     incoming = directory / INCOMING
-    if not marker.exists():
-        if incoming.exists() and not any(path.suffix in (".log", ".part") for path in incoming.iterdir()):
+    if not exists(marker):
+        if exists(incoming) and not any(path.suffix in (".log", ".part") for path in incoming.iterdir()):
             shutil.rmtree(incoming)  # left over from a completed replacement
         return
     try:
@@ -48,7 +49,7 @@ def finish_install(directory: Path) -> None:
     for first in sorted(first_indexes):
         names += [index_path(directory, first).name, log_path(directory, first).name]
     for name in names:
-        if (incoming / name).exists():
+        if exists(incoming / name):
             (incoming / name).replace(directory / name)
     fsync_directory(directory)
     marker.unlink()

@@ -47,6 +47,7 @@ from kingbus_node.store.segment import SegmentFile, SegmentHeader, index_path, l
 from kingbus_node.store.segments import RemoteSegments, Segments, derive_record
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
+from kingbus_node.util.files import exists
 
 logger = logging.getLogger(__name__)
 
@@ -144,7 +145,7 @@ class Log:
         """
         if segment_bytes < 4096:
             raise ValueError(f"segment_bytes is {segment_bytes}, expected at least 4096")
-        if not directory.exists():
+        if not exists(directory):
             directory.mkdir(parents=True)
             fsync_directory(directory.parent)
         lock = FileHandle(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT)

@@ -25,6 +25,7 @@ from kingbus_node.store.durable import (
 )
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.util.crc import crc32
+from kingbus_node.util.files import exists
 
 MARK_NAME = "mark"
 HARD_STATE_NAME = "hardstate"
@@ -50,7 +51,7 @@ class MarkFile:
 
     def __init__(self, directory: Path) -> None:
         path = directory / MARK_NAME
-        created = not path.exists()
+        created = not exists(path)
         self._file = FileHandle(path, os.O_RDWR | os.O_CREAT)
         if created:
             write_at(self._file.fd, [bytes(2 * _SLOT_STRIDE)], 0)  # preallocate, so that writing a mark needs no space

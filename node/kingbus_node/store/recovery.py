@@ -29,6 +29,7 @@ from kingbus_node.store.index import RECORD_SIZE, end_offset, is_intact, read_re
 from kingbus_node.store.marks import Mark
 from kingbus_node.store.segment import index_path, is_padding, list_segments, log_path, read_header, verify_entry
 from kingbus_node.store.segments import Segments, rebuild_index
+from kingbus_node.util.files import exists
 
 logger = logging.getLogger(__name__)
 
@@ -181,7 +182,7 @@ def write_index(segments: Segments, first: int, count: int) -> None:
     """Rebuild the ``.idx`` of `count` entries. Raises CorruptLogError, changing nothing, for a corrupt ``.log``."""
     path = index_path(segments.directory, first)
     newest = segments.after(first) is None
-    if not newest and path.exists():
+    if not newest and exists(path):
         logger.warning("index %s does not match its segment; rebuilding it", path)
     elif not newest:
         logger.info("index %s is missing; rebuilding it", path)

@@ -26,6 +26,7 @@ from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import list_segments, log_path, read_header
 from kingbus_node.store.segments import Segments, header_state
 from kingbus_node.store.state import LogState
+from kingbus_node.util.files import exists
 
 _PART = ".part"
 
@@ -129,7 +130,7 @@ class SegmentReceiver:
         for first, offer in sorted(self._wanted.items()):
             if first not in received:
                 part = log_path(self._directory, first).with_suffix(_PART)
-                return offer, part.stat().st_size if part.exists() else 0
+                return offer, part.stat().st_size if exists(part) else 0
         return None
 
     def write(self, offer: SegmentOffer, offset: int, data: bytes | memoryview) -> None:

@@ -45,6 +45,7 @@ from kingbus_node.store.segments import header_state
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
+from kingbus_node.util.files import exists
 
 Progress = Callable[[int, int], None]
 
@@ -79,7 +80,7 @@ class _Verifier:
     def run(self) -> Report:
         segments = [first for first in list_segments(self._directory) if first <= self._last]
         paths = [log_path(self._directory, first) for first in segments]
-        self._total = sum(path.stat().st_size for path in paths if path.exists())
+        self._total = sum(path.stat().st_size for path in paths if exists(path))
         for first, path in zip(segments, paths, strict=True):
             try:
                 file = FileHandle(path, os.O_RDONLY)

@@ -1,10 +1,35 @@
-"""Writes a file that appears under its name only once it is whole. The log's own files use `store.durable`."""
+"""Looks for files without hiding errors, and writes whole files. The log's own files use `store.durable`."""
 
 import contextlib
 import os
+import stat
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
+
+FILE_MODE: Final = 0o640
+DIRECTORY_MODE: Final = 0o750
+"""The modes that mysqld gives its binlogs, for files with rows that a group may share."""
+
+
+def exists(path: Path) -> bool:
+    """Like `Path.exists`, which takes every error for a missing file. These three functions raise OSError instead."""
+    return _mode(path) != 0
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(_mode(path))
+
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(_mode(path))
+
+
+def _mode(path: Path) -> int:
+    try:
+        return path.stat().st_mode
+    except FileNotFoundError, NotADirectoryError, ValueError:  # the last is for NUL, which no file's name has
+        return 0
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.times import parse_range
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.files import is_file
 
 CONFIG_DIR: Final = "/etc/kingbus"
 CONFIG: Final = f"{CONFIG_DIR}/config/kingbus.yaml"
@@ -70,7 +71,7 @@ class Command(NamedTuple):
     def find_local_option(self) -> str | None:
         """Return an option that names something on this machine."""
         names = [name for name in _LOCAL_OPTIONS if name in self.values]
-        if self.path == ["restore"] and Path(self.values.get("backup", "")).is_file():
+        if self.path == ["restore"] and is_file(Path(self.values.get("backup", ""))):
             names.append("backup")
         return self.parameters[names[0]].opts[0] if names else None
 

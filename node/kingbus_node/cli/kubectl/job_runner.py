@@ -19,7 +19,7 @@ from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
 from kingbus_node.cli.output import printable
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import exists, whole_file
 from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
 
@@ -282,7 +282,7 @@ def _shell(pod: str, *script: str) -> list[str]:
 def _free_path(path: Path) -> Path:
     """Number a name that is taken: a new Job lacks what an earlier run has saved under it."""
     numbered = (path.with_stem(f"{path.stem}-{number}") for number in itertools.count(2))
-    return next(one for one in itertools.chain([path], numbered) if not one.exists())
+    return next(one for one in itertools.chain([path], numbered) if not exists(one))
 
 
 def _state(pod: Json) -> Json:

@@ -28,6 +28,7 @@ from kingbus_node.cli.options import default_directory
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.suggestions import shell_words
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
@@ -248,7 +249,7 @@ def require_portable(command: Command, *, ignores_directory: bool = False) -> No
     if local := next((server for server in servers if _LOOPBACK.fullmatch(server.host)), None):
         raise CannotStartError(f"a pod cannot reach {local}")
     directory = default_directory()
-    if "config" in command.parameters and directory.is_dir() and not ignores_directory:
+    if "config" in command.parameters and is_dir(directory) and not ignores_directory:
         with contextlib.suppress(click.ClickException), _reading():
             from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 

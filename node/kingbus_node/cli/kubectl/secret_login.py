@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dba.login import DEFAULT_FILE, DEFAULT_LOGIN, Login
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets
+from kingbus_node.util.files import exists
 
 _ADVICE = "For another login, use --defaults-file"
 
@@ -26,7 +27,7 @@ def login_from_secret(kubectl: Kubectl, cluster: Cluster) -> Iterator[None]:
     password itself.
     """
     reference = _find_account(cluster.resource["spec"])
-    if reference is None or (Path(DEFAULT_FILE).expanduser().exists() and not cluster.is_database_chart):
+    if reference is None or (exists(Path(DEFAULT_FILE).expanduser()) and not cluster.is_database_chart):
         yield
         return
     with tempfile.NamedTemporaryFile() as ca_file:

@@ -22,6 +22,7 @@ from cryptography import x509
 
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util import pki
+from kingbus_node.util.files import exists
 from kingbus_node.util.pem import read_pem
 
 CA_CERTIFICATE: Final = "ca.crt"
@@ -57,7 +58,7 @@ def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime.datet
     or already has a directory; nothing is written for such a host or any other.
     """
     names = [_subject_alt_name(host) for host in dict.fromkeys(hosts)]
-    existing = [host for host in hosts if (directory / host).exists()]
+    existing = [host for host in hosts if exists(directory / host)]
     if existing:
         raise CertificatesError(f"{directory / existing[0]} already exists: move it away to create a new certificate")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -87,7 +88,7 @@ def _subject_alt_name(host: str) -> x509.GeneralName:
 def _load_or_create_ca(directory: Path) -> pki.Identity:
     certificate_file = directory / CA_CERTIFICATE
     key_file = directory / CA_KEY
-    if not certificate_file.exists() and not key_file.exists():
+    if not exists(certificate_file) and not exists(key_file):
         created = pki.issue_ca("Kingbus nodes")
         _write(key_file, pki.key_to_pem(created.key))
         _write(certificate_file, pki.to_pem(created.certificate))

@@ -33,6 +33,7 @@ from kingbus_node.dbserver.dialect import PLAIN_SESSION
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address, PinnedAddress
+from kingbus_node.util.files import exists
 from kingbus_node.util.memory_file import secret_file
 from kingbus_node.util.wakeup import Wakeup
 
@@ -140,7 +141,7 @@ class Login:
         if path is None and (default := DEFAULT_LOGIN.get()) is not None:
             return default()
         file = (path or Path(DEFAULT_FILE)).expanduser()
-        if path is None and not file.exists():
+        if path is None and not exists(file):
             origin = f"{file} does not exist: name an option file with --defaults-file"
             return cls(_system_user(), origin=origin, file=file, remedy_file=file)
         contents = OptionFile(file)

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import text_files
+from kingbus_node.util.files import exists
 
 CLIENT_GROUPS: Final = frozenset(("client", "client-server", "client-mariadb"))
 """The groups that all client programs read. The last two are MariaDB's."""
@@ -80,7 +81,7 @@ class OptionFile:
                 self._entries.append(_Entry(group, _parse_option(line), where))
 
     def _include(self, path: Path, depth: int) -> None:
-        if path.exists():
+        if exists(path):
             self._read(path, depth)
         else:
             self.missing.append(path)
