@@ -8,7 +8,8 @@ from support.manual.documents import blocks
 from support.servers.query_accounts import set_up_account
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, privilege_names
+from kingbus_node.jobs.changes.users.entries import privilege_names
+from kingbus_node.serve.sql.privileges import READER
 
 DEBEZIUM = "docs/tasks/connect-debezium.md"
 OTHER_TOOLS = "docs/tasks/connect-other-cdc-tools.md"
@@ -48,7 +49,7 @@ def create_source_account(source, tables=None):
 
 def add_user(nodes, **settings):
     """Give running nodes the page's user, with additional `settings`, and wait until they have reloaded their users."""
-    entry = {"user": USER, "password_file": "cdc.pw", "privileges": privilege_names(READER_PRIVILEGES)}
+    entry = {"user": USER, "password_file": "cdc.pw", "privileges": privilege_names(READER)}
     entry["query_as"] = {"user": USER, "password_file": "cdc-at-source.pw"}
     for node in nodes:
         (node.directory / "cdc.pw").write_text(NODE_PASSWORD)

@@ -15,7 +15,6 @@ from kingbus_node.cli.options import FILE, defaults_file_option, directory_optio
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text
 
 if TYPE_CHECKING:
-    from kingbus_node.binlog.filtering.tables import TableFilter
     from kingbus_node.serve.users import User
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
@@ -46,14 +45,27 @@ def users() -> None:
     help="Do not send this user the changes to these tables, even if --include matches them. Repeatable.",
 )
 @click.option(
-    "--no-views-and-triggers",
+    "--views-and-triggers/--no-views-and-triggers",
+    default=None,
+    help="Whether this user's filter passes the DDL for views and triggers. By default, it does.",
+)
+@click.option(
+    "--widen",
     is_flag=True,
-    help="With --include or --exclude, also leave all DDL for views and triggers out of this user's binlog stream.",
+    help="With --replace, let the filter allow more than before. With --include, it then excludes only what --exclude "
+    "names.",
+)
+@click.option(
+    "--no-filter",
+    is_flag=True,
+    help="Send this user the whole binlog, with the passwords and hashes in account statements. That is the default "
+    "for a new user without --query-as.",
 )
 @click.option(
     "--query-as", metavar="ACCOUNT", type=_name,
     help="Forward the user's SQL queries, such as a CDC tool's initial snapshot, to the source, and run them there as "
-    "ACCOUNT. The command creates that account, with the privileges needed for a snapshot of the user's tables.",
+    "ACCOUNT. The command creates that account, with the privileges needed for a snapshot of the user's tables. "
+    "A new user without other patterns gets the filter '*.*', which hides accounts.",
 )  # fmt: skip
 @click.option(
     "--query-as-password-file", metavar="FILE", type=FILE,
@@ -65,14 +77,18 @@ def users() -> None:
     help="A privilege that the user has on the Kingbus nodes. Repeatable. The list replaces the default, which is "
     "REPLICATION SLAVE and REPLICATION CLIENT.",
 )  # fmt: skip
-@click.option("--require-tls", is_flag=True, help="Refuse the user's logins without TLS.")
 @click.option(
-    "--uncompress-events",
-    is_flag=True,
-    help="Decompress compressed binlog events before sending them to this user, for CDC tools that cannot read them.",
+    "--require-tls/--no-require-tls",
+    default=None,
+    help="Whether to refuse the user's logins without TLS. A new user needs TLS if source.tls.mode requires it.",
 )
 @click.option(
-    "--keep-table-ids", is_flag=True,
+    "--uncompress-events/--no-uncompress-events",
+    default=None,
+    help="Decompress compressed binlog events also for this user's replicas and mysqlbinlog, as for all CDC tools.",
+)
+@click.option(
+    "--keep-table-ids/--no-keep-table-ids", default=None,
     help="Send the source's own table ids, even after a change of source. Only for programs that copy binlog files "
     "byte for byte: a reader that caches table ids can report rows under the wrong table.",
 )  # fmt: skip
@@ -85,7 +101,7 @@ def users() -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="If the user already exists, replace all of its options with those on this command line.",
+    help="If the user already exists, change the options that this command line names. The others stay.",
 )
 @directory_option
 @defaults_file_option
@@ -98,13 +114,15 @@ def add_user(
     name: str,
     include: Sequence[str],
     exclude: Sequence[str],
-    no_views_and_triggers: bool,
+    views_and_triggers: bool | None,
+    widen: bool,
+    no_filter: bool,
     query_as: str | None,
     query_as_password_file: Path | None,
     privileges: Sequence[str],
-    require_tls: bool,
-    uncompress_events: bool,
-    keep_table_ids: bool,
+    require_tls: bool | None,
+    uncompress_events: bool | None,
+    keep_table_ids: bool | None,
     password_file: Path | None,
     replace: bool,
     form: Format,
@@ -117,17 +135,30 @@ def add_user(
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.users import changes
-        from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, UserOptions
+        from kingbus_node.jobs.changes.users.entries import NamedOptions
         from kingbus_node.serve.sql.privileges import Privilege, privileges_of
     if query_as_password_file and not query_as:
         raise click.UsageError("--query-as-password-file needs --query-as, the account's name")
     try:
-        granted = privileges_of(privileges) or READER_PRIVILEGES
+        granted = privileges_of(privileges) or None
     except ValueError as unknown:
         problem = f"unknown privilege {str(unknown)!r}: expected {', '.join(Privilege)} or ALL"
         raise click.BadParameter(problem, param_hint="--privilege") from None
-    tables = _table_filter(include, exclude, views_and_triggers=not no_views_and_triggers)
-    options = UserOptions(granted, require_tls, uncompress_events, tables, query_as, keep_table_ids)
+    if no_filter and (include or exclude or views_and_triggers is not None):
+        raise click.UsageError("--no-filter excludes --include, --exclude and the options for views and triggers")
+    include, exclude = _patterns(include, exclude)
+    options = NamedOptions(
+        privileges=granted,
+        require_tls=require_tls,
+        uncompress_events=uncompress_events,
+        query_as=query_as,
+        keep_table_ids=keep_table_ids,
+        include=include,
+        exclude=exclude,
+        views_and_triggers=views_and_triggers,
+        widens=widen,
+        has_no_filter=no_filter,
+    )
     request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
     with job.running("the source") as context:
         place = changes.add_user(context, request)
@@ -138,21 +169,18 @@ def add_user(
         print_result({"user": name, **where, "query_as": query_as}, form, printable(message, lines=True))
 
 
-def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_triggers: bool) -> TableFilter | None:
+def _patterns(include: Sequence[str], exclude: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Check the patterns, and return them as a filter has them."""
     from kingbus_node.binlog.filtering.tables import TableFilter
 
-    patterns = {key: list(given) for key, given in (("include", include), ("exclude", exclude)) if given}
-    if not patterns:
-        if not views_and_triggers:
-            raise click.UsageError("--no-views-and-triggers needs a filter. For all tables, add --include '*.*'")
-        return None
     try:
         "".join((*include, *exclude)).encode()
-        if include:  # but --exclude hr must stay an error: as *.hr, it would give the database hr away
-            patterns["include"] = [with_database(pattern) for pattern in include]
-        return TableFilter.parse({**patterns, "views_and_triggers": views_and_triggers})
+        # --exclude hr must stay an error: as *.hr, it would give the database hr away.
+        included = [with_database(pattern) for pattern in include]
+        TableFilter.parse({"include": included or ["*.*"], "exclude": [*exclude]})
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--include or --exclude") from None
+    return tuple(included), tuple(exclude)
 
 
 @users.command("remove")

@@ -12,6 +12,7 @@ LIVE_KEYS: Final = (
     "source",
     "placement",
     "storage.retention",
+    "storage.encrypted_volume",
     "admin.read_token_file",
     "log.level",
     "raft.peers",

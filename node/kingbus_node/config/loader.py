@@ -21,6 +21,7 @@ from kingbus_node.config.schema import (
 from kingbus_node.config.warnings import find_warnings
 from kingbus_node.util import text_files, units
 from kingbus_node.util.addresses import Address, is_ip_address
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message, ProblemError, Text
 from kingbus_node.util.validation import explain
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
@@ -327,7 +328,7 @@ def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[Co
     for path, value in leaves(section, above):
         if isinstance(value, Path) and path not in _MAY_BE_MISSING:
             try:
-                if path == ("serve", "users_file") and value.is_dir():
+                if path == ("serve", "users_file") and is_dir(value):
                     continue
                 with value.open("rb"):
                     pass

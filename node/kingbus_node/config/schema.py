@@ -167,6 +167,10 @@ class SourceTls(_Section):
     cert: FilePath | None = None
     key: FilePath | None = None
 
+    @property
+    def is_required(self) -> bool:
+        return self.mode not in ("disabled", "preferred")
+
 
 class Retry(_Section):
     """Reconnect backoff in seconds. It grows from ``initial`` to ``max``; the number of attempts is unlimited."""
@@ -316,12 +320,13 @@ class Retention(_Section):
 
 
 class StorageSettings(_Section):
-    """The log on disk. All sizes in bytes."""
+    """The log on disk. All sizes in bytes. ``encrypted_volume``: the user's word that the disk is encrypted."""
 
     segment_bytes: Annotated[Size, Field(ge=64 * 1024, le=16 * 1024**3)] = 128 * 1024**2
     retention: Retention = Retention()
     min_free_bytes: Size = 1024**3
     scrub: Interval = 7 * 86400.0
+    encrypted_volume: bool = False
 
 
 class Encryption(_Section):
@@ -365,7 +370,7 @@ class AdminTls(_Section):
 
 
 class AdminSettings(_Section):
-    """The admin HTTP API. Without ``token_file`` it is unauthenticated, and may listen only on a loopback address."""
+    """The admin HTTP API. Without ``token_file`` it may listen only on a loopback address: see `admin.auth`."""
 
     listen: Annotated[Address, with_default_port(ADMIN_PORT)] = Address("127.0.0.1", ADMIN_PORT)
     advertise: Annotated[str | None, Field(pattern=r"^https?://[^\s/@]+$", max_length=300)] = None

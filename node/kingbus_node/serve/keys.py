@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import exists, whole_file
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ def ensure_keys(directory: Path, *, certificate: bool) -> None:
         _write(directory / PRIVATE_KEY, key_to_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
     public = directory / PUBLIC_KEY
     pem = RsaPair(directory).public_pem
-    if not public.exists() or public.read_bytes() != pem:
+    if not exists(public) or public.read_bytes() != pem:
         _write(public, pem, secret=False)
     if certificate and not _is_usable(directory, _check_certificate):
         from kingbus_node.util.pki import issue_self_signed, key_to_pem

@@ -12,7 +12,7 @@ The file is a list. Each item has a `user` and one of:
 Optional keys:
 
 - `plugins`: in order of preference. The default is both plugins for a password, and its own for an auth_string.
-- `privileges`: named as in GRANT (see `privileges`). The default is all.
+- `privileges`: named as in GRANT (see `privileges`). The default is those of a replica.
 - `require_tls`: true to reject this user without TLS.
 - `query_as`: an account on the source (`user`, and `password` or `password_file`) for query pass-through.
 - `tables`: `include` and `exclude` patterns for the tables whose changes the user receives (see `binlog.filtering`).
@@ -22,28 +22,31 @@ Optional keys:
 A directory, such as a mounted Secret, has one file per user, named after the user and containing the password. Names
 that start with a dot are ignored, because Kubernetes keeps a Secret's versions there. A users.yaml in the directory is
 a list as above, which can add users or set options for the others (through `password_file`). A file that it
-does not name is a user without a filter, so `_stray_files` keeps a filtered user's password from becoming one.
+does not name is a user without a filter, so `_COPY` and `_stray_files` keep a stray copy from becoming one.
 
 While a password in a file is being changed, the old and the new one are valid (see `util.rotating`).
 
-Except for `query_as`, only password hashes are kept in memory. The files are reloaded when one changes. If they are
-invalid, the error is logged and the previous users stay in effect.
+Except for `query_as`, only password hashes are kept in memory. The files are reloaded when one changes. While they
+are invalid, no user gains anything, and a user stays only if its own entry is intact and unchanged.
 """
 
+import contextlib
 import difflib
 import functools
 import hmac
 import logging
 import os
+import re
 import time
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from kingbus_node.api.replicas import StaleLogin
 from kingbus_node.binlog.filtering.tables import TableFilter
-from kingbus_node.serve.sql.privileges import ALL, Privilege, Privileges, privileges_of
+from kingbus_node.serve.sql.privileges import READER, Privilege, Privileges, privileges_of
+from kingbus_node.util.files import is_dir, is_file
 from kingbus_node.util.reloading import ReloadingFile
 from kingbus_node.util.rotating import companions, further_secrets
 from kingbus_node.util.text_files import decode_password, decode_text, password_hint, read_password
@@ -63,6 +66,12 @@ _KEYS: Final = frozenset((
 _LIST: Final = "users.yaml"
 """The file in a users directory that holds a YAML list instead of a password."""
 _MISNAMED_LISTS: Final = frozenset(("users.yaml", "users.yml", "user.yaml", "user.yml", "users.yaml.txt"))
+_COPY: Final = re.compile(
+    r".*(?:[~#]|[ (].*|\.(?:bak|backup|copy|new|old|orig|prev|rej|save|sw[a-p]|te?mp|txt|dpkg-\w+|rpm\w+)[-._\d]*)",
+    re.IGNORECASE | re.DOTALL,
+)
+"""The names that editors, package managers and people give to a copy of a file."""
+_ITEM_START: Final = re.compile(r"^ *-(?=\s)", re.MULTILINE)
 _SIMILAR: Final = 0.75  # the ratio of `difflib` from which one name may be a misspelling of another
 _CREDENTIAL_KEYS: Final = ("password", "password_file", "auth_string")
 _ALL_PLUGINS: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
@@ -83,7 +92,7 @@ class User(Account):
     `files` are the password files that its list item names, or None for a user of a directory that has no item.
     """
 
-    privileges: Privileges = ALL
+    privileges: Privileges = READER
     require_tls: bool = False
     hint: str = ""
     query_as: QueryAccount | None = None
@@ -163,7 +172,7 @@ def _read_list(path: Path) -> Document:
 def load_users(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
     """Return the accounts by user name, and the paths to watch for changes. Raises `UsersError`."""
     try:
-        if path.is_dir():
+        if is_dir(path):
             return _load_directory(path)
         accounts, extra = _load_list(path)
     except OSError as problem:
@@ -195,15 +204,15 @@ def filter_warnings(accounts: Mapping[str, User]) -> list[str]:
 
 def plaintext_password(path: Path, user: str) -> str | None:
     """Return a user's plaintext password, or None if the users file does not have it."""
-    file = path / _LIST if path.is_dir() else path
+    file = path / _LIST if is_dir(path) else path
     try:
-        listed = _read_list(file).value if file.is_file() else None
+        listed = _read_list(file).value if is_file(file) else None
         for item in listed if isinstance(listed, list) else ():
             if item["user"] == user:
                 if item.get("password") is not None:
                     return str(item["password"])
                 return _read_password(file.parent / item["password_file"], user).decode()
-        return _read_password(path / user, user).decode() if path.is_dir() and user != _LIST else None
+        return _read_password(path / user, user).decode() if is_dir(path) and user != _LIST else None
     except UsersError, OSError, ValueError, TypeError, KeyError:
         return None
 
@@ -214,7 +223,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
     """
     document = _read_list(path)
     if document.value is None and missing is not None:
-        raise UsersError(f"{path}: is empty. List the users, or write [] to give every user all privileges")
+        raise UsersError(f"{path}: is empty. List the users, or write [] to give every user all tables")
     items = [] if document.value is None else document.value
     if not isinstance(items, list):
         raise UsersError(f"{path}: expected a list of users, found {_describe_type(items)}")
@@ -224,6 +233,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
         return f"{path}: line {line}: [{number}]" + (f".{key}" if key in _KEYS else "")
 
     accounts: dict[str, User] = {}
+    first_items: dict[str, object] = {}
     files: list[Path] = []
     for number, item in enumerate(items):
         where = functools.partial(place, number)
@@ -236,24 +246,74 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
             account = User(problem.user, _ALL_PLUGINS, privileges=frozenset())
             extra = _password_files(item, path.parent)
         # Also without a password: the user's open sessions take their filter from here.
-        account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
-        uncompress = item.get("uncompress_events", False)
-        account.uncompress_events = _parse_boolean(where("uncompress_events"), account.user, uncompress)
-        keep_ids = item.get("keep_table_ids", False)
-        account.keep_table_ids = _parse_boolean(where("keep_table_ids"), account.user, keep_ids)
+        _add_stream_options(account, where, item)
         account.files = tuple(extra)
         if account.empty and not document.is_quoted(number, "password"):  # `password: |` with nothing below it
             raise UsersError(f'{where("password")} ({account.user}): is empty. Write the password, or "" for none')
         # A loop that appends a user to each host's list repeats the item, since those are links to one file.
-        if account.user in accounts and item not in items[:number]:
+        if first_items.setdefault(account.user, item) != item:
             raise UsersError(f"{where('user')}: {account.user!r} is listed twice: expected each user once")
         accounts[account.user] = account
         files += extra
     return accounts, files
 
 
+def _add_stream_options(account: User, where: Callable[[str], str], item: Mapping[str, object]) -> None:
+    account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
+    uncompress = item.get("uncompress_events", False)
+    account.uncompress_events = _parse_boolean(where("uncompress_events"), account.user, uncompress)
+    account.keep_table_ids = _parse_boolean(where("keep_table_ids"), account.user, item.get("keep_table_ids", False))
+
+
+def _unchanged_users(path: Path, previous: Mapping[str, User]) -> set[str]:
+    """Return those of the `previous` users that invalid files still define in the same way.
+
+    A file that cannot be read shows no change: an editor may have moved it away, or the process may lack descriptors.
+    """
+    try:
+        directory = path if is_dir(path) else path.parent
+        has_list = directory != path or any(user.files is not None for user in previous.values())
+        items = [*_intact_items(_read(path / _LIST if directory == path else path, decode_text))] if has_list else []
+    except UsersError, OSError:
+        return set(previous)
+    by_name = {str(item.get("user")): item for item in items}
+
+    def is_unchanged(user: User) -> bool:
+        try:
+            if user.user in by_name:
+                now, files = _parse_user(str, by_name[user.user], directory)
+                _add_stream_options(now, str, by_name[user.user])
+                now.files = tuple(files)
+            elif user.files is None:
+                now = _with_password_file("", user.user, directory / user.user, None)
+            else:
+                return False
+        except (UsersError, OSError, ValueError) as problem:
+            return isinstance(problem.__cause__, OSError)
+        return replace(now, sha2=user.sha2) == user  # a login may have cached that hash
+
+    return {name for name, user in previous.items() if is_unchanged(user)}
+
+
+def _intact_items(text: str) -> Iterator[Mapping[str, object]]:
+    """Yield the items of a list. If it is not valid YAML, yield those that are when they are parsed one by one."""
+    with contextlib.suppress(YamlError):
+        items = parse_yaml(text).value
+        yield from (item for item in items if isinstance(item, Mapping)) if isinstance(items, list) else ()
+        return
+    dashes = [*_ITEM_START.finditer(text)]
+    starts = [dash.start() for dash in dashes if len(dash[0]) <= len(dashes[0][0])]
+    if len(starts) > 1:
+        for start, end in zip(starts, [*starts[1:], len(text)], strict=True):
+            yield from _intact_items(text[start:end])
+    elif starts and starts[0]:
+        yield from _intact_items(text[starts[0] :])
+
+
 def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
-    files = sorted(file for file in directory.iterdir() if not file.name.startswith(".") and file.is_file())
+    # A list that is a broken link must not count as missing, which would lift the filters.
+    names = (file for file in directory.iterdir() if not file.name.startswith("."))
+    files = sorted(file for file in names if file.name == _LIST or is_file(file))
     listed: dict[str, User] = {}
     excluded: list[Path] = []
     missing: list[_NoPasswordError] = []
@@ -263,11 +323,15 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
     elif misnamed := next((file for file in files if file.name.lower() in _MISNAMED_LISTS), None):
         raise UsersError(f"{misnamed}: would be read as a password, and would restrict no user. Rename it to {_LIST}")
     filtered = {os.path.realpath(file) for user in listed.values() if user.tables for file in user.files or ()}
+    unlisted = sorted({file for file in files if file.name not in listed}.difference(excluded))
+    copies = [file for file in unlisted if _COPY.fullmatch(file.name)]
     accounts = {
         file.name: _with_password_file(str(file), file.name, file, None)
-        for file in files
-        if file not in excluded and file.name not in listed and os.path.realpath(file) not in filtered
+        for file in unlisted
+        if not _COPY.fullmatch(file.name) and os.path.realpath(file) not in filtered
     }
+    for file in copies:
+        logger.warning("%s: is not a user, because it is named like a copy of a file. List it in %s", file, _LIST)
     for error in missing:  # warn only on success: an invalid directory is reloaded every second
         logger.warning("%s; user %s cannot log in until the file exists", error, error.user)
     for name, user in _stray_files(accounts, listed, {error.user for error in missing}).items():
@@ -488,6 +552,7 @@ class Users:
         self._log_warnings = log_warnings
         self._files = [path]
         self._accounts: dict[str, User] = {}
+        self._unchanged: set[str] = set()  # the users that stay while the files are invalid
         self._loaded = ReloadingFile(
             self._files,
             self._load,
@@ -500,7 +565,7 @@ class Users:
 
     def find(self, user: str) -> User | None:
         accounts, _ = self._loaded.get()
-        return accounts.get(user)
+        return None if self._loaded.problem() and user not in self._unchanged else accounts.get(user)
 
     def table_filters(self) -> dict[str, TableFilter]:
         """Return the table filter of each user that has one."""
@@ -522,11 +587,15 @@ class Users:
 
     def _load(self) -> tuple[dict[str, User], list[Account]]:
         """Return the accounts and their decoys, and note the files to watch. Raises `UsersError`."""
-        accounts, files = load_users(self._path)
-        # Some editors save a file by first moving it away. That must not lift the filters for a moment.
-        file = self._path / _LIST
-        if file in self._files and file not in files and any(user.tables for user in self._accounts.values()):
-            raise UsersError(f"{file}: is missing. Restore it, or write [] into it to give every user all tables")
+        try:
+            accounts, files = load_users(self._path)
+            # Some editors save a file by first moving it away. That must not lift the filters for a moment.
+            file = self._path / _LIST
+            if file in self._files and file not in files and any(user.tables for user in self._accounts.values()):
+                raise UsersError(f"{file}: is missing. Restore it, or write [] into it to give every user all tables")
+        except UsersError:
+            self._unchanged = _unchanged_users(self._path, self._accounts) if self._accounts else set()
+            raise
         self._files[:] = [*files, *(companion for file in files[1:] for companion in companions(file))]
         if self._log_warnings:
             known = set(filter_warnings(self._accounts))
@@ -534,11 +603,12 @@ class Users:
                 if warning not in known:
                     logger.warning("%s: %s", self._path, warning)
         for user, account in accounts.items():
-            account.tables = self._tables or account.tables
             old = self._accounts.get(user)
             if old is not None and account.sha2_stored is not None and old.sha2_stored == account.sha2_stored:
                 account.sha2 = old.sha2  # keep the hash that full authentication has cached
         self._accounts = accounts
+        if self._tables is not None:
+            accounts = {name: replace(account, tables=self._tables) for name, account in accounts.items()}
         return accounts, _decoys(accounts.values())
 
 

@@ -49,6 +49,10 @@ class SourceVariables:
     utc_offset: int = 0  # seconds by which the source's SYSTEM time zone is ahead of UTC
     binlog_filters: str = ""  # such as "binlog_ignore_db=stats"; few servers have variables for them
 
+    @property
+    def encrypts_binlog(self) -> bool:
+        return any(_is_on(self.global_values.get(name)) for name in ("binlog_encryption", "encrypt_binlog"))
+
     def to_metadata(self, identity: str) -> Changes:
         """Return the change that stores the variables. `identity` names the server that they were read from."""
         content = {"global": self.global_values, "session": self.session_values, "utc_offset": self.utc_offset}
@@ -76,7 +80,21 @@ def latest_variable(metadata: Metadata, name: str) -> VariableValue:
 
 def compresses_transactions(metadata: Metadata) -> bool:
     """Return whether the source is known to have binlog_transaction_compression on."""
-    return str(latest_variable(metadata, "binlog_transaction_compression")).upper() in ("TRUE", "1", "ON")
+    return _is_on(latest_variable(metadata, "binlog_transaction_compression"))
+
+
+def compresses_events(metadata: Metadata) -> bool:
+    """Return whether the source is known to have MariaDB's log_bin_compress on."""
+    return _is_on(latest_variable(metadata, "log_bin_compress"))
+
+
+def encrypts_binlog(metadata: Metadata) -> bool:
+    """Return whether the source is known to encrypt its binlog, or until it has been read, the former one."""
+    return metadata.variables is not None and _decode(metadata.variables.zlib).encrypts_binlog
+
+
+def _is_on(value: VariableValue) -> bool:
+    return str(value).upper() in ("TRUE", "1", "ON")
 
 
 def ignores_case(metadata: Metadata) -> bool | None:

@@ -45,8 +45,8 @@ class Document:
         node = self.root
         for step in path:
             children: dict[object, tuple[yaml.Node, yaml.Node]] = {}
-            if isinstance(node, yaml.SequenceNode):
-                children = {number: (item, item) for number, item in enumerate(node.value)}
+            if isinstance(node, yaml.SequenceNode) and isinstance(step, int) and step in range(len(node.value)):
+                children = {step: (node.value[step], node.value[step])}
             elif isinstance(node, yaml.MappingNode):
                 children = {key.value: (key, value) for key, value in node.value if isinstance(key, yaml.ScalarNode)}
             if step not in children:

@@ -33,7 +33,6 @@ def test_node_logs_warnings_and_reports_an_emptied_password_file(pool, tmp_path)
     assert f"{node.name}: serve.users_file is invalid: {password}" in result.stdout
     with pytest.raises(pymysql.OperationalError, match="Access denied"):
         log_in("")
-    log_in("first")
 
     password.write_text("second\n")
     wait_until(lambda: check().exit_code == 0, 60, "a healthy status", found=lambda: check().stdout)

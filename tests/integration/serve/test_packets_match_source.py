@@ -274,11 +274,12 @@ def test_mariadb_file_dumps_match_source(mariadb: Chain) -> None:
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
 def test_tool_gets_the_sources_events_with_ids_that_no_earlier_run_has_used(flavor, request):
+    """This one might be a server that counts bytes, so its compressed events stay compressed."""
     chain = request.getfixturevalue(flavor)
     command = file_command(chain.source.binary_logs()[1])
     theirs = [packet.payload for packet in dump(chain.source.port, command, CAPABLE).events]
     ours = []
-    with dumping(chain.node.port, command, CAPABLE, user=TOOL) as sock:
+    with dumping(chain.node.port, command, CAPABLE, user=TOOL, behind_proxy=True) as sock:
         while (packet := read_packet(sock)).payload[0] == 0:
             ours.append(packet.payload[1:])
     assert [event[:HEADER_LENGTH] for event in ours] == [event[:HEADER_LENGTH] for event in theirs]

@@ -78,7 +78,7 @@ def test_grants_follow_the_filter_on_source_and_replica(pool, release):
     assert executed_gtids(source) == logged
 
     set_up_account(source, USER, PASSWORD)
-    assert readable(source) == set(TABLES)
+    assert readable(source) == set(TABLES) - {"mysql.user"}
     wait_caught_up(source, replica)
     unlogged(replica, f"DROP USER {USER}")  # so it has nothing to revoke
     set_up_account(source, USER, PASSWORD, {"include": ["shop.orders"]})
@@ -194,7 +194,7 @@ def test_administrator_of_a_managed_service_sets_up_the_account(pool, release, s
     set_up_account(source, USER, PASSWORD, NARROW, login=login)
     assert readable(source) == {"shop.orders", "my_db.a", "reports.own"}
     set_up_account(source, USER, PASSWORD, login=login)
-    assert readable(source) == set(TABLES)
+    assert readable(source) == set(TABLES) - {"mysql.user"}
     set_up_account(source, USER, PASSWORD, {"include": ["my_db.*"]}, login=login)
     assert readable(source) == {"my_db.a"}
     with source_account(source, USER, PASSWORD, login=login) as account:

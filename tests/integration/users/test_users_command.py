@@ -148,7 +148,7 @@ def test_users_in_a_cluster_with_failover(pool, tmp_path, shells):
     (cluster / "users.yaml").write_bytes(BY_HAND)
     source.sql("CREATE USER theirs IDENTIFIED BY 'their-password'", "GRANT SELECT ON shop.* TO theirs")
     (shell.directory / "theirs").write_text("their-password\r\n")
-    add = "kingbus users add source --include 'shop.*' --exclude 'shop.card_*' --query-as cdc --require-tls"
+    add = "kingbus users add source --include 'shop.*' --exclude 'shop.card_*' --query-as cdc"  # the source has TLS
 
     assert "already exists" in refused(reader, "kingbus users add other --query-as theirs")
     theirs = "kingbus users add other --query-as theirs --query-as-password-file theirs --include"
@@ -165,15 +165,18 @@ def test_users_in_a_cluster_with_failover(pool, tmp_path, shells):
     logged = executed_gtids(source)
     reader.type(f"{add} --password-file cluster/source.2.password\n{theirs} 'shop.*'")
     assert executed_gtids(source) == logged
-    assert "--replace" in refused(reader, add.removesuffix(" --require-tls"))
+    assert "--replace" in refused(reader, "kingbus users add source --uncompress-events")
+    reader.type("kingbus users add source --uncompress-events --replace")
+    assert "shop.card_*" in reader.type("kingbus users list")
     with pytest.raises(pymysql.OperationalError):
         log_in(shell, "source", "source.2.password")  # without TLS
 
     shell.wait("protection", protected=PROTECTED)
     reader.type("kingbus source promote db2:3306")
     shell.wait("protection after the switchover", protected=PROTECTED)
-    options = "--include shop.card_numbers --query-as cdc --keep-table-ids"
-    added = reader.type(f"kingbus users add source {options} --replace -o json 2>steps")
+    options = "--include shop.card_numbers --query-as cdc --keep-table-ids --no-require-tls"
+    assert "--widen" in refused(reader, "kingbus users add source --include '*.*' --replace")
+    added = reader.type(f"kingbus users add source {options} --widen --replace -o json 2>steps")
     assert json.loads(added)["password_file"].endswith("cluster/source.2.password")
     readable = [may_read(shell, "source", f"shop.{name}", "source.2.password") for name in ("orders", "card_numbers")]
     assert readable == [False, True]

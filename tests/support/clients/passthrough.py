@@ -30,9 +30,8 @@ def enable(node, **others):
     """Give a running node the user, and `others`: more users with their own `query_as`. A restart undoes it."""
     accounts = {**others, USER: {"user": SOURCE_USER, "password": SOURCE_PASSWORD}}
     users = [{"user": name, "password": PASSWORD, "query_as": account} for name, account in accounts.items()]
-    (node.directory / "users.new").write_text(
-        yaml.safe_dump([{"user": REPLICATION_USER, "password_file": "password"}, *users])
-    )
+    listed = [{"user": REPLICATION_USER, "password_file": "password"}, *users]
+    (node.directory / "users.new").write_text(yaml.safe_dump([user | {"privileges": ["ALL"]} for user in listed]))
     (node.directory / "users.new").replace(node.directory / "users.yaml")
     wait_until(lambda: f"read {len(users) + 1} users" in node.log.read_text(), 60, "the users file to be reloaded")
 

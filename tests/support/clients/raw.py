@@ -123,6 +123,7 @@ def dumping(
     host: str = "127.0.0.1",
     user: str = REPLICATION_USER,
     password: str = REPLICATION_PASSWORD,
+    behind_proxy: bool = False,
 ) -> Iterator[Socket]:
     """Log in, run statements, send a dump command, and yield the socket for `read_packet`."""
     connection = pymysql.connect(
@@ -137,13 +138,16 @@ def dumping(
         defer_connect=True,
     )
     # Under PyMySQL's name, a node would take this client for python-mysql-replication, and give ROTATE events a time.
-    connection._connect_attrs["_client_name"] = "raw"
+    connection._connect_attrs["_client_name"] = "libmariadb" if behind_proxy else "raw"
     connection.connect()
     with closing(connection):
         with connection.cursor() as cursor:
             for statement in statements:
                 cursor.execute(statement)
         sock: Socket = connection._sock  # type: ignore[attr-defined]
+        if behind_proxy:  # it registers, as a replica does
+            sock.sendall(b"\x12\0\0\0\x15\x07" + bytes(16))
+            assert read_packet(sock).payload[0] == 0
         sock.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
         yield sock
 

@@ -29,7 +29,8 @@ STORED = (
     "696E6169446C554A43595A75552F"
 )
 USERS = f"""
-- {{user: repl, password: {PASSWORD}}}
+- {{user: repl, password: {PASSWORD}, privileges: [ALL]}}
+- {{user: copier, password: {PASSWORD}, privileges: [ALL], keep_table_ids: true}}
 - {{user: native, password: {PASSWORD}, plugins: [mysql_native_password]}}
 - {{user: sha2, password: {PASSWORD}, plugins: [caching_sha2_password]}}
 - {{user: stored, auth_string: "{STORED}"}}

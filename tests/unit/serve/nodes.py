@@ -64,7 +64,7 @@ class Node:
 
     def dump(self, *, uuid: str = REPLICA, server_id: int = 2) -> Client:
         """Connect a replica and read all committed events."""
-        client = self.connect()
+        client = self.connect("copier")
         client.query("SET @source_binlog_checksum = 'CRC32'" + (f", @replica_uuid = '{uuid}'" if uuid else ""))
         client.command(0x15, server_id.to_bytes(4, "little") + b"\x06my-own\0\0\x39\x30" + bytes(8))
         client.receive()

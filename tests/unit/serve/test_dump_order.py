@@ -72,7 +72,8 @@ def test_events_do_not_depend_on_entry_or_block_size(name: str, target: int, blo
     flavor = Flavor.MYSQL if name in MYSQL else Flavor.MARIADB
     with ServedLog(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
-        answer = served.with_block(block).run(by_position(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS))
+        request = by_position(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS)
+        answer = served.with_block(block).run(request, replica=True)
     assert answer.events[1:] == events(name)
 
 
@@ -91,7 +92,7 @@ def test_mid_file_dump_zeroes_format_description_position_and_time(
     name = "mysql-9.7.4-000001"
     file = events(name)
     position = sum(map(len, file[:3])) + 4
-    answer = mysql.run(by_position(position, name))
+    answer = mysql.run(by_position(position, name), program_name="mysqlbinlog")
     sent = answer.events[1]
     assert answer.events[0] == rotate(name, position)
     assert struct.unpack_from("<I", sent, 13) == (0,)
@@ -177,7 +178,7 @@ def test_annotate_rows_events_are_sent_only_on_request(tmp_path: Path) -> None:
         served.importer.events("binlog.000001", file)
         for request in (by_position(), by_position(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS)):
             wanted = bool(request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS)
-            answer = served.run(request)
+            answer = served.run(request, replica=True)
             assert answer.events[1:] == [event for event in file if wanted or event[4] != _T.ANNOTATE_ROWS]
             assert answer.sequences == list(range(1, len(answer.events) + 2))
     assert any(event[4] == _T.ANNOTATE_ROWS for event in file)

@@ -116,7 +116,7 @@ def test_position_inside_an_event_gets_mysql_error_text(mysql: ServedLog) -> Non
     for position in range(5, len(data), 7):
         if position in starts:
             continue
-        answer = mysql.run(by_position(position, MYSQL_FILE))
+        answer = mysql.run(by_position(position, MYSQL_FILE), program_name="mysqlbinlog")
         assert answer.types == [_T.ROTATE, _T.FORMAT_DESCRIPTION]
         length = int.from_bytes(data[position + 9 : position + 13], "little")
         if len(data) - position < 19 or (19 < length <= 1 << 30 and position + length > len(data)):
@@ -184,7 +184,7 @@ def test_replica_ahead_error_takes_precedence_over_purged_error(mysql: ServedLog
 
 def test_gtids_of_unknown_servers_are_accepted(mysql: ServedLog) -> None:
     held = f"{UUID}:1-10,aaaaaaaa-e696-11f1-9062-02fc00000001:1-9:tag:7"
-    assert mysql.run(by_gtid(held)).events[1:] == events(MYSQL_FILE)
+    assert mysql.run(by_gtid(held), replica=True, client_name="libmysql").events[1:] == events(MYSQL_FILE)
 
 
 @pytest.mark.parametrize("data", [b"", b"\1" + bytes(7) + b"abc", bytes.fromhex("0101000000000001") + b"x" * 20])

@@ -224,14 +224,15 @@ def test_reader_at_the_end_of_the_log_gets_fresh_ids(sources, client, pack):
 
 
 @pytest.mark.parametrize("packed", ["before", "after", "both"])
-@pytest.mark.parametrize("client", [UNKNOWN, FILTERED, UNCOMPRESSED])
+@pytest.mark.parametrize("client", [UNKNOWN, REGISTERED, FILTERED, UNCOMPRESSED])
 def test_compressed_transactions_get_fresh_ids(sources, packed, client):
     sources.write("shop.orders", size=500, pack=None if packed == "after" else payload)
     sources.change()
     stored = sources.write("shop.items", size=500, pack=None if packed == "before" else payload)
     answer = sources.served.run(by_position(), **client)
     assert (tables_written(answer.events), answer.error) == (["orders", "items"], None)
-    if client is UNKNOWN:
+    assert (EventType.TRANSACTION_PAYLOAD in answer.types) == (client is REGISTERED)
+    if client is REGISTERED:
         assert [event[:19] for event in answer.events[-len(stored) :]] == [event[:19] for event in stored]
 
 
@@ -247,7 +248,7 @@ def test_compressed_transaction_of_any_size_gets_fresh_ids(sources, size, block)
     sources.write("shop.orders")
     sources.change()
     stored = [*sources.write("shop.items", size=500, pack=with_noise(size)), *sources.write("shop.items")]
-    answer = sources.served.with_block(block).run(by_position())
+    answer = sources.served.with_block(block).run(by_position(), **REGISTERED)
     assert (tables_written(answer.events), answer.error) == (["orders", "items", "items"], None)
     assert [event[:19] for event in answer.events[-len(stored) :]] == [event[:19] for event in stored]
 
@@ -261,10 +262,10 @@ def test_dump_ends_before_a_compressed_transaction_that_no_longer_fits_and_resum
     resume_at = sources.position
     stored = sources.write("shop.cards", size=500, pack=with_noise(size))
     served = sources.served.with_block(65536)
-    answer = served.run(by_position())
+    answer = served.run(by_position(), **REGISTERED)
     assert (tables_written(answer.events), answer.error.code) == (["orders", "items"], ErrorCode.SERVER_SHUTDOWN)
     assert answer.types[-1] == EventType.XID
-    assert served.run(by_position(resume_at, name_of(100_002))).events[2:] == stored
+    assert served.run(by_position(resume_at, name_of(100_002)), **REGISTERED).events[2:] == stored
 
 
 def statement_of_two_tables(sources):

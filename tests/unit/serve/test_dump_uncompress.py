@@ -134,7 +134,9 @@ def test_mariadb_events_expand_one_for_one(tmp_path, size):
     with served_log(tmp_path, Flavor.MARIADB) as served:
         stored = mariadb_file(served, [MAKER.mariadb_gtid(0, 1, 1), table_map("shop.orders"), packed, MAKER.xid()])
         events = body(served.run(by_position(), **UNCOMPRESS).events)
-        assert body(served.run(by_position(), **FILTERED).events) == stored
+        assert body(served.run(by_position(), client_name="go-mysql").events) == events
+        for needs_own_bytes in ({"program_name": "mysqlbinlog"}, {"keep_table_ids": True}, {"replica": True}):
+            assert body(served.run(by_position(), **needs_own_bytes).events) == stored
     assert notation(events) == ["MARIADB_GTID", *ORDER[2:]]
     assert (events[2][19:-4], list(map(log_pos, events))) == (plain[19:-4], list(map(log_pos, stored)))
 

@@ -8,6 +8,7 @@ import pytest
 from kingbus_node.serve import users as module
 from kingbus_node.serve.sql.privileges import (
     ALL,
+    READER,
     Privilege,
 )
 from kingbus_node.serve.users import User, Users, UsersError, load_users
@@ -65,10 +66,9 @@ def test_empty_users_file_has_no_accounts(tmp_path: Path) -> None:
     assert load(tmp_path, "") == {}
 
 
-def test_user_has_all_privileges_by_default(tmp_path: Path) -> None:
-    """Files written before privileges were supported keep their meaning."""
+def test_user_can_only_replicate_by_default(tmp_path: Path) -> None:
     user = load(tmp_path, "- {user: repl, password: replpw}")["repl"]
-    assert user.privileges == ALL
+    assert user.privileges == {Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT}
     assert not user.require_tls
 
 
@@ -163,12 +163,12 @@ def test_a_rotated_password_is_in_force_without_a_restart(tmp_path: Path, monkey
     assert watched.digest("other") == sha2_digest(b"three")
 
 
-@pytest.mark.parametrize("mistake", ["- {user: repl}", "- {user: repl, password: 0x_}"])
-def test_invalid_reload_keeps_the_previous_users(
+@pytest.mark.parametrize("mistake", ["- {user: other}", "- {user: other, password: 0x_}", "- {user: other", "- \t: ["])
+def test_invalid_reload_keeps_the_unchanged_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, mistake: str
 ) -> None:
     watched = ReloadedUsers(tmp_path, monkeypatch)
-    watched.write(mistake)
+    watched.write(f"# users\n- {{user: repl, password_file: pw}}\n{mistake}\n")
     with caplog.at_level(logging.ERROR):
         assert watched.digest() == sha2_digest(b"one")
         assert watched.digest() == sha2_digest(b"one")
@@ -177,12 +177,51 @@ def test_invalid_reload_keeps_the_previous_users(
     assert watched.digest() == sha2_digest(b"new")
 
 
+@pytest.mark.parametrize(
+    "edited",
+    [
+        "- {user: other, password: x, require_ssl: true}",
+        "- {user: other, password: 'x}",
+        "- {user: repl, password: changed}\n- {user: other}",
+        "- {user: repl, password_file: pw, tables: {include: [shop.*]}}\n- {user: other}",
+        "- {user: repl, password_file: pw, tabels: {include: [shop.*]}}",
+        "- user: repl\n  password_file: pw\n tables:\n    include:\n    - shop.*",
+    ],
+)
+def test_typo_undoes_no_removal_and_no_restriction(tmp_path, monkeypatch, edited):
+    watched = ReloadedUsers(tmp_path, monkeypatch)
+    watched.write(edited)
+    assert watched.users.problem()
+    assert (watched.digest(), watched.digest("other")) == (None, None)
+
+
+def test_users_stay_while_an_editor_has_moved_the_file_away(tmp_path, monkeypatch):
+    watched = ReloadedUsers(tmp_path, monkeypatch)
+    watched.path.unlink()
+    assert (bool(watched.users.problem()), watched.digest()) == (True, sha2_digest(b"one"))
+
+
+@pytest.mark.parametrize("target", ["missing", "users.yaml"])
+def test_list_that_is_a_broken_link_lifts_no_filter(tmp_path, target):
+    (tmp_path / "cdc").write_text("secret")
+    (tmp_path / "users.yaml").symlink_to(target)
+    with pytest.raises(UsersError, match="cannot be read"):
+        load_users(tmp_path)
+
+
+def test_copy_of_a_password_file_is_no_user(tmp_path):
+    users = {"cdc", "jane.doe", "old", "cdc-2", "backup_tool"}
+    for name in (*users, "cdc.bak", "cdc.OLD", "cdc~", "#cdc#", "cdc (1)", "cdc.bak-2026.01", "gone.orig"):
+        (tmp_path / name).write_text(f"password of {name}")
+    assert load_users(tmp_path)[0].keys() == users
+
+
 def test_missing_password_file_is_loaded_once_it_appears(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     watched = ReloadedUsers(tmp_path, monkeypatch)
     watched.write("- {user: repl, password_file: later}")
-    assert watched.digest() == watched.digest() == sha2_digest(b"one")
+    assert watched.digest() is watched.digest() is None
     assert [record.levelname for record in caplog.records] == ["ERROR"]
     (tmp_path / "later").write_text("two")
     assert watched.digest() == sha2_digest(b"two")
@@ -271,7 +310,7 @@ def test_users_yaml_in_a_directory_restricts_its_users(tmp_path: Path, monkeypat
     repl, cdc = users.find("repl"), users.find("cdc")
     assert repl is not None
     assert cdc is not None
-    assert (repl.privileges, repl.require_tls) == (ALL, False)
+    assert (repl.privileges, repl.require_tls) == (READER, False)
     assert (cdc.privileges, cdc.require_tls) == (frozenset((Privilege.REPLICATION_SLAVE,)), True)
     assert cdc.sha2 == sha2_digest(b"other")
     _mounted(tmp_path, "2", secret | {"cdc": "rotated", "users.yaml": limited + "- {user: new, password: x}"})

@@ -52,14 +52,14 @@ def test_empty_list_in_a_directory_does_not_grant_all_privileges(file, text):
         load_users(file.parent)
 
 
-def test_emptied_password_file_keeps_the_old_password_on_reload(file, keys):
+def test_emptied_password_file_admits_nobody(file, keys):
     shutil.copy(file, keys.directory)
     shutil.copy(file.parent / "repl.password", keys.directory)
     with TestServer(keys) as server:
         (keys.directory / "repl.password").write_text("\n")
-        with pytest.raises(pymysql.OperationalError, match="Access denied"):
-            server.connect("repl", "").close()
-        server.connect("repl", "secret").close()
+        for password in ("", "secret"):
+            with pytest.raises(pymysql.OperationalError, match="Access denied"):
+                server.connect("repl", password).close()
 
 
 def test_check_reports_an_invalid_users_file_until_it_is_fixed(file, monkeypatch):

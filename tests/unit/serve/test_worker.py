@@ -83,7 +83,7 @@ def core(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Core]:
 def test_idle_worker_keeps_the_last_valid_users_after_a_mistake(core: Core, tmp_path: Path) -> None:
     (tmp_path / "users.yaml").write_text("- {user: new, password: x}")
     core.worker._report({})
-    (tmp_path / "users.yaml").write_text("- {user: new}")
+    (tmp_path / "users.yaml").write_text("- {user: new, password: x}\n- {user: mistake}")
     assert core.worker._server.users.find("repl") is None
     assert core.worker._server.users.find("new") is not None
 

@@ -65,6 +65,22 @@ class TableFilter:
         text = ", ".join(self.include) + (f" except {', '.join(self.exclude)}" if self.exclude else "")
         return text if self.views_and_triggers else f"{text}, without views and triggers"
 
+    def is_within(self, other: TableFilter) -> bool:
+        """Return whether the patterns show that this filter allows nothing that the `other` hides."""
+        allowed = AllowedTables(other, ignore_case=False)
+
+        def is_included(pattern: str) -> bool:
+            database = split_pattern(pattern)[0] or "*"
+            is_plain = not {"*", "`"} & {*database}
+            if pattern in other.include or (is_plain and f"{database}.*" in other.include):
+                return True
+            if "*.*" in other.include:
+                return database.strip("`").lower() != _SYSTEM_DATABASE
+            return not {"*", "`"} & {*pattern} and allowed.allows(TableName(*split_pattern(pattern)))
+
+        keeps_switch = other.views_and_triggers or not self.views_and_triggers
+        return keeps_switch and set(other.exclude) <= set(self.exclude) and all(map(is_included, self.include))
+
     def warnings(self) -> list[str]:
         """Return a sentence for each pattern that may not mean what was intended."""
         warnings = []
@@ -80,6 +96,10 @@ class TableFilter:
             if not {"*", "`"} & {*database} and not any(one.may_match(TableName(database, None)) for one in included):
                 warnings.append(f"{pattern!r} excludes nothing, because no table of {database} is included")
         return warnings
+
+
+ALL_TABLES: Final = TableFilter(("*.*",))
+"""It hides only accounts, routines, scheduled events, and the database mysql."""
 
 
 @dataclass(frozen=True, slots=True)

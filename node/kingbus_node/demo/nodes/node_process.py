@@ -122,7 +122,8 @@ class NodeProcess(Child):
         config = self.directory / "kingbus.yaml"
         config.write_text(yaml.safe_dump(self.configuration(), sort_keys=False))
         self._write_secret("password", REPLICATION_PASSWORD)
-        self._write_secret("users.yaml", yaml.safe_dump([{"user": REPLICATION_USER, "password_file": "password"}]))
+        user = {"user": REPLICATION_USER, "password_file": "password", "privileges": ["ALL"]}
+        self._write_secret("users.yaml", yaml.safe_dump([user]))
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         command = [sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(config)]
         self._process = self._spawn(command, environment)

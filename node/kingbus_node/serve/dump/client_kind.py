@@ -40,6 +40,16 @@ class ClientKind(Enum):
         return self in (ClientKind.REPLICA, ClientKind.MYSQLBINLOG)
 
 
+def unpacks_for(info: ConnectionInfo, *, by_gtid: bool) -> bool:
+    """Return whether a client gets compressed events as ordinary ones. Several libraries skip them without an error.
+
+    A server behind a proxy reads both kinds, but by position it counts bytes.
+    """
+    kind = client_kind(info)
+    needs_own_bytes = kind.gets_source_bytes or info.keep_table_ids or (kind.may_be_server and not by_gtid)
+    return info.uncompress_events or not needs_own_bytes
+
+
 def client_kind(info: ConnectionInfo) -> ClientKind:
     """Recognize a client by its connection attributes, and by what it has done before its dump."""
     if info.program_name == "kingbus" or info.text_variable(CLUSTERS) is not None:  # a proxy passes only the variable

@@ -193,6 +193,8 @@ def no_fresh_table_ids(file: str, position: int) -> MySQLError:
 
 
 def _rewriting_of(info: ConnectionInfo) -> str:
+    if info.tables is None and not info.uncompress_events:
+        return f"User '{info.user}' lacks keep_table_ids while the source compresses its binlog"
     return f"User '{info.user}' has {'uncompress_events' if info.tables is None else 'a table filter'}"
 
 

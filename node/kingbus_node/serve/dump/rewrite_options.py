@@ -2,13 +2,13 @@
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.filtering.transactions import Fill, Options, Rewriter, rewriter_for
-from kingbus_node.serve.dump.client_kind import ClientKind, client_kind
+from kingbus_node.serve.dump.client_kind import ClientKind, client_kind, unpacks_for
 from kingbus_node.serve.dump.dump import Dump
 from kingbus_node.serve.dump.old_replicas import MariadbCapability
 from kingbus_node.serve.dump.refusals import cannot_rewrite, filter_not_ready, replica_by_position
 from kingbus_node.serve.dump.start import MaybeLateError
 from kingbus_node.store.metadata import Metadata
-from kingbus_node.store.source_variables import compresses_transactions, ignores_case
+from kingbus_node.store.source_variables import compresses_events, compresses_transactions, ignores_case
 from kingbus_node.wire.commands import DumpFlag
 
 
@@ -19,11 +19,14 @@ def choose_rewriter(dump: Dump, flavor: Flavor, metadata: Metadata, *, is_cluste
     """
     info = dump.info
     mariadb = flavor is Flavor.MARIADB
-    if info.tables is None and not info.uncompress_events:
+    uncompress = unpacks_for(info, by_gtid=dump.by_gtid)
+    if info.tables is None and not uncompress:
         return None
     if is_cluster:
         raise cannot_rewrite(info, "another Kingbus cluster, which must store the source's own bytes")
     if mariadb and (info.int_variable("mariadb_slave_capability") or 0) < MariadbCapability.GTID:
+        if info.tables is None and not (info.uncompress_events or compresses_events(metadata)):
+            return None
         raise cannot_rewrite(info, "a client that does not SET @mariadb_slave_capability = 4")
     # A server's replication thread computes its position by counting bytes, and would reconnect at a wrong one.
     counts_bytes = info.registration is not None and info.client_name == "libmysql" and not dump.by_gtid
@@ -41,7 +44,7 @@ def choose_rewriter(dump: Dump, flavor: Flavor, metadata: Metadata, *, is_cluste
         flavor,
         info.tables,
         ignore_case,
-        info.uncompress_events,
+        uncompress,
         Fill.NOTHING if info.tables is None else fill,
         omit_annotations=mariadb and not dump.request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS,
         may_grow=not counts_bytes,

@@ -1,4 +1,4 @@
-"""Sends the transactions of a dump whose user has a table filter or `uncompress_events`.
+"""Sends the transactions of a dump whose user has a table filter, or whose client gets compressed events unpacked.
 
 `binlog.filtering` has the rules. A transaction is sent whole as soon as the dump reaches its first event. If it goes on
 after the block, it is read with a cursor of its own, and the dump then passes over its remaining events.
@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 import numpy as np
 
+from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.errors import BinlogError, UnfilterableError
 from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.filtering.events import Event, head_of, size_of
@@ -31,7 +32,7 @@ from kingbus_node.serve.dump.system_zone import with_system_zone
 from kingbus_node.serve.dump.table_ids import FreshTableIds
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.stored_events import enclosing_transaction, transaction_at
+from kingbus_node.store.stored_events import enclosing_transaction, events_from, transaction_at
 from kingbus_node.wire.errors import MySQLError, shutting_down
 
 logger = logging.getLogger(__name__)
@@ -80,6 +81,13 @@ class Rewriting:
     def shareable(self) -> bool:
         """Whether the next transaction is rewritten as for any other dump with the same options."""
         return not self._is_first or self.rewriter.options.fill is Fill.NOTHING
+
+    def may_start_inside(self, file_id: int, event_start: int) -> bool:
+        """Return whether this stored event may be sent as several, so that a position inside it can be valid."""
+        if self.rewriter.allowed is not None:
+            return True
+        stored = next(events_from(self._reader, *self._reader.locate(file_id, event_start)))
+        return head_of(stored)[4] == EventType.TRANSACTION_PAYLOAD
 
     def resume(self, file_id: int, position: int, event_start: int) -> bool:
         """If `position`, in the event at `event_start`, is within a transaction, send the rest of it and return True.

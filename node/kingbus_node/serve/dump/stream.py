@@ -368,7 +368,7 @@ class _Stream:
             index, offset = self._reader.locate(file.id, position)
         except PositionInsideEventError as exc:
             self._flush()
-            if self._rewriting is None:
+            if self._rewriting is None or not self._rewriting.may_start_inside(file.id, exc.event_start):
                 raise misplaced_position(self._reader, file, exc.event_start, position, self._at) from None
             event_start = exc.event_start
             index, offset = self._reader.locate(file.id, event_start)

@@ -28,6 +28,8 @@ class Privilege(StrEnum):
 Privileges = frozenset[Privilege]
 
 ALL: Final[Privileges] = frozenset(Privilege)
+READER: Final[Privileges] = frozenset((Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT))
+"""Those of a user that names none."""
 _BY_NAME: Final[dict[str, Privileges]] = {
     **{privilege.value: frozenset((privilege,)) for privilege in Privilege},
     "ALL": ALL,

@@ -19,7 +19,7 @@ from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_servers
-from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
+from kingbus_node.jobs.changes.users.entries import ClusterUsers, NamedOptions, UserOptions
 from kingbus_node.jobs.changes.users.logins import check_logins
 from kingbus_node.jobs.changes.users.query_as import QueryAs
 from kingbus_node.jobs.cluster_files.files import Place
@@ -42,7 +42,7 @@ _FILTER_STEPS: Final = (
 @dataclass(frozen=True, slots=True)
 class AddUserRequest:
     name: str
-    options: UserOptions
+    options: NamedOptions
     password_file: Path | None = None
     account_password_file: Path | None = None
     replace: bool = False
@@ -106,8 +106,11 @@ class _UsersChange:
     def add(self, request: AddUserRequest) -> Place:
         """Add or change the user: its account on the source, then the nodes' files. Return its password's place."""
         name = request.name
-        options = request.options
         users = self._users
+        if name in users.users:
+            options = request.options.applied_to(UserOptions.of(users.users[name]))
+        else:
+            options = request.options.for_new_user(source_requires_tls=self._files.config.source.tls.is_required)
         given = _read_optional_password(request.password_file)
         for_account = _read_optional_password(request.account_password_file)
         if options.query_as in reserved_users(self._files.config.source):
@@ -116,7 +119,7 @@ class _UsersChange:
         record = _record_name("adding", name)
         begun = self._files.recall(record)
         if name in users.users:
-            self._check_change(request, given)
+            self._check_change(request, options, given)
             file = users.password_file(name)
             password = users.password(name)
         else:
@@ -143,13 +146,12 @@ class _UsersChange:
             self._check_result(name, options, password)
         return self._files.place(file or users.list_file)
 
-    def _check_change(self, request: AddUserRequest, password: bytes | None) -> None:
+    def _check_change(self, request: AddUserRequest, wanted: UserOptions, password: bytes | None) -> None:
         """Refuse to give an existing user another `password` or account, or other options without ``--replace``.
 
         Even then, a user that candidates may replicate as must keep all data.
         """
         name = request.name
-        wanted = request.options
         users = self._users
         current = UserOptions.of(users.users[name])
         if password is not None and password != users.password(name):
@@ -163,7 +165,7 @@ class _UsersChange:
         if not (keys := wanted.differences(current)):
             return
         problem = f"{users.shown} has the user {name} with other values for {', '.join(keys)}. Nothing was changed"
-        # Even with ``--replace``, a user can only gain an account, and not lose or exchange the one that it has.
+        # Even with ``--replace``, a user can only gain an account, and not exchange the one that it has.
         if current.query_as not in (None, wanted.query_as):
             raise OperationError(
                 problem,
@@ -172,8 +174,12 @@ class _UsersChange:
             )
         if not request.replace:
             steps = f". {_FILTER_STEPS}" if "tables" in keys else ""
+            raise OperationError(problem, Reason.REQUEST, advice=f"To change those, add --replace{steps}")
+        if current.tables and wanted.tables and not (request.options.widens or wanted.tables.is_within(current.tables)):
             raise OperationError(
-                problem, Reason.REQUEST, advice=f"To change the user, give all its options and --replace{steps}"
+                f"{name} has the filter {current.tables}, and {wanted.tables} may allow more. Nothing was changed",
+                Reason.REQUEST,
+                advice="If that is meant, add --widen",
             )
         if not wanted.can_replicate_all and self._may_serve_candidates(name):
             raise OperationError(

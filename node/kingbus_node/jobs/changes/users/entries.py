@@ -2,16 +2,17 @@
 
 import itertools
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from kingbus_node.binlog.filtering.tables import TableFilter
+from kingbus_node.binlog.filtering.tables import ALL_TABLES, TableFilter
 from kingbus_node.config.loader import leaves
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, ClusterFiles
-from kingbus_node.serve.sql.privileges import Privilege, Privileges
+from kingbus_node.serve.sql.privileges import READER, Privilege, Privileges
 from kingbus_node.serve.users import User, UsersError, load_users, plaintext_password
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.suggestions import mention
@@ -21,7 +22,6 @@ from kingbus_node.util.yaml_text import parse_yaml
 Entry = dict[str, Any]
 """An item of the list of users, with the keys that `serve.users` describes."""
 
-READER_PRIVILEGES: Final = frozenset((Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT))
 _MADE: Final = ".query.password"
 """The end of the file with the password of an account that ``users add`` has made. No other account is changed."""
 
@@ -30,7 +30,7 @@ _MADE: Final = ".query.password"
 class UserOptions:
     """The keys of a user that ``users add`` sets. `query_as` is the name of the account on the source."""
 
-    privileges: Privileges = READER_PRIVILEGES
+    privileges: Privileges = READER
     require_tls: bool = False
     uncompress_events: bool = False
     tables: TableFilter | None = None
@@ -64,6 +64,50 @@ class UserOptions:
         return keys
 
 
+@dataclass(frozen=True, slots=True)
+class NamedOptions:
+    """The options on the command line of ``users add``. None, or no patterns, means that one is not named.
+
+    :ivar widens: the filter may allow more than before. With `include`, only the named patterns are then excluded
+    :ivar has_no_filter: the user is to get the whole binlog
+    """
+
+    privileges: Privileges | None = None
+    require_tls: bool | None = None
+    uncompress_events: bool | None = None
+    query_as: str | None = None
+    keep_table_ids: bool | None = None
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    views_and_triggers: bool | None = None
+    widens: bool = False
+    has_no_filter: bool = False
+
+    def for_new_user(self, *, source_requires_tls: bool) -> UserOptions:
+        """Rows that arrive encrypted leave encrypted. A user that queries is a tool, which needs no accounts."""
+        return self.applied_to(
+            UserOptions(require_tls=source_requires_tls, tables=ALL_TABLES if self.query_as else None)
+        )
+
+    def applied_to(self, current: UserOptions) -> UserOptions:
+        keys = [key for key in UserOptions.__slots__ if key != "tables"]
+        named = {key: value for key in keys if (value := getattr(self, key)) is not None}
+        return replace(current, **named, tables=self._filter(current.tables))
+
+    def _filter(self, current: TableFilter | None) -> TableFilter | None:
+        if self.has_no_filter:
+            return None
+        if not (self.include or self.exclude or self.views_and_triggers is not None):
+            return current
+        current = current or ALL_TABLES
+        passes_views = self.views_and_triggers
+        return TableFilter(
+            self.include or current.include,
+            self.exclude if self.exclude or (self.widens and self.include) else current.exclude,
+            views_and_triggers=current.views_and_triggers if passes_views is None else passes_views,
+        )
+
+
 def same_tables(first: TableFilter | None, second: TableFilter | None) -> bool:
     """Return whether two filters have the same patterns, in any order. None, which is no filter, equals only None."""
     if first is None or second is None:
@@ -95,7 +139,7 @@ class ClusterUsers:
         self.files = files
         self._root = files.config.serve.users_file
         stored = files.shown(self._root)
-        self.is_directory = stored.is_dir()
+        self.is_directory = is_dir(stored)
         self.list_file = self._root / USERS if self.is_directory else self._root
         try:
             self.users, _ = load_users(stored)

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
+from kingbus_node.binlog.filtering.tables import ALL_TABLES, AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import ANY_TABLE, TableName, TablePattern, split_pattern
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.dialect import Dialect, quote_name
@@ -58,11 +58,11 @@ def databases_in(tables: TableFilter, existing: Sequence[str], *, ignore_case: b
     return sorted(name for name in folded.values() if name != "information_schema" and allowed.allows_part_of(name))
 
 
-def plan_unfiltered(dialect: Dialect) -> GrantPlan:
-    """Return the global privileges for a snapshot of all tables."""
-    return GrantPlan(
-        {ANY_TABLE: frozenset((SELECT, _SHOW_VIEW, _LOCK_TABLES, RELOAD, dialect.binlog_monitor_privilege))}
-    )
+def plan_unfiltered(catalog: Catalog, dialect: Dialect) -> GrantPlan:
+    """Return the privileges for a snapshot of all tables, but not of the password hashes in the database mysql."""
+    plan = plan_filtered(ALL_TABLES, catalog, dialect)
+    everywhere = frozenset((_SHOW_VIEW, RELOAD, dialect.binlog_monitor_privilege))
+    return plan._replace(privileges={**plan.privileges, ANY_TABLE: everywhere})
 
 
 def plan_filtered(tables: TableFilter, catalog: Catalog, dialect: Dialect) -> GrantPlan:

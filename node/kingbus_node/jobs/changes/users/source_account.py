@@ -11,7 +11,7 @@ from typing import Final
 
 from pymysql.constants import ER
 
-from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
+from kingbus_node.binlog.filtering.tables import ALL_TABLES, AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import ANY_TABLE, TableName
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import list_databases
@@ -160,7 +160,7 @@ class SourceAccount:
     def _plan_grants(self, tables: TableFilter | None, candidates: Sequence[Queries]) -> grants.GrantPlan:
         session = self._session
         if tables is None:
-            return grants.plan_unfiltered(session.dialect)
+            return grants.plan_unfiltered(self._read_catalog(ALL_TABLES, candidates), session.dialect)
         catalog = self._read_catalog(tables, candidates)
         allowed = AllowedTables(tables, ignore_case=self._ignore_case)
         if not any(map(allowed.allows, catalog.tables)):
@@ -266,7 +266,7 @@ class SourceAccount:
                 return Problem(
                     Reason.ACCOUNT,
                     f"its account on the source can read {scope}, and the filter does not apply to queries",
-                    advice="Revoke that SELECT, which a role or PUBLIC may have, or widen the filter",
+                    advice="Revoke that SELECT, which a role or PUBLIC may have, or widen or remove the filter",
                 )
             if name := _first_readable(connection, indirect):
                 return Problem(
