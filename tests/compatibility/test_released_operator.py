@@ -52,7 +52,9 @@ print(json.dumps([origin, template, *files]))
 
 def test_crd_accepts_all_that_the_released_one_did():
     released = released_file(LATEST, "crds/binlogclusters.yaml")
-    assert list(narrowed(spec(yaml.load(released, yaml.CSafeLoader)), spec(definition()))) == []
+    assert list(narrowed(spec(yaml.load(released, yaml.CSafeLoader)), spec(definition()))) == [
+        "spec.networkPolicy.mode"  # only its default, as the changelog says
+    ]
 
 
 def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path):

@@ -30,6 +30,15 @@ def test_network_policy_follows_the_spec_and_restarts_no_pod(namespace: Namespac
             narrowed = await policy_after(restricted | {"ambient": True})
             assert dig(narrowed, "spec", "ingress", 1, "from")[2:] == restricted["from"]
             assert (await policy_after(None))["spec"] == policy["spec"]
+            assert "from" not in dig(policy, "spec", "ingress", 1)
+            for name, selector, is_closed in (
+                ("others", {"matchExpressions": [{"key": "app", "operator": "Exists"}]}, False),
+                ("default-deny", {}, True),
+            ):
+                metadata = {"name": name, "namespace": namespace.name}
+                await it.admin.create(policy | {"metadata": metadata, "spec": {"podSelector": selector}})
+                assert all("from" in rule for rule in dig(await policy_after(None), "spec", "ingress")) is is_closed
+            assert (await policy_after({"mode": "Open"}))["spec"] == policy["spec"]
             assert await policy_after({"mode": "Disabled"}) is None
 
             own = await it.admin.create(policy | {"metadata": {"name": "orders", "namespace": namespace.name}})

@@ -214,8 +214,8 @@ def test_standby_keeps_its_logins_when_the_source_changes_accounts_of_the_same_n
             "SET GLOBAL read_only = OFF; CREATE USER root@'%', root@'127.0.0.1', kingbus, kingbus_admin; "
             "ALTER USER root@localhost IDENTIFIED BY 'theirs'; DROP USER kingbus"
         )
-        for user in ("kingbus", "kingbus_admin", "mysqld_exporter"):
-            assert pod.sql("SELECT CURRENT_USER()", user, "secret", "127.0.0.1") == [f"{user}@_%"]
+        for user, host in (("kingbus", "_%"), ("kingbus_admin", "_%"), ("mysqld_exporter", "127.0.0._")):
+            assert pod.sql("SELECT CURRENT_USER()", user, "secret", "127.0.0.1") == [f"{user}@{host}"]
         del pod.environment["ACCOUNT_HOST"]  # the values have been removed
         assert pod.probe().returncode == 0
         assert pod.execute(*pod.container["lifecycle"]["preStop"]["exec"]["command"]).returncode == 0

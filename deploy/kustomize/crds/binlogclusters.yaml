@@ -967,7 +967,7 @@ spec:
                     - name
                     nullable: true
                   users:
-                    description: Settings for the users in usersSecretRef. A user that is not listed here has all privileges.
+                    description: Settings for the users in usersSecretRef. A user that is not listed here can read all tables.
                     type: array
                     maxItems: 100
                     x-kubernetes-list-map-keys:
@@ -1247,6 +1247,9 @@ spec:
                     - ReadWriteOnce
                     - ReadWriteOncePod
                     default: ReadWriteOnce
+                  encryptedVolume:
+                    description: Your word that the storage class encrypts its volumes, as an encrypted binlog requires.
+                    type: boolean
                   retention:
                     description: Limits beyond which binlogs are purged.
                     type: object
@@ -1410,7 +1413,8 @@ spec:
                         pattern: ^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|[-0-9A-Za-z*?/,]+( +[-0-9A-Za-z*?/,]+){4})$
                         maxLength: 200
                       keep:
-                        description: How many backups to keep. Older ones are deleted after each backup.
+                        description: How many backups to keep, and for how many days the last one of the day. Others are deleted
+                          after each backup.
                         type: integer
                         minimum: 1
                         maximum: 10000
@@ -1929,14 +1933,16 @@ spec:
                 properties:
                   mode:
                     description: 'Open: everyone may reach the MySQL and admin ports, even in a namespace that denies by default.
-                      Restricted: only the nodes, the operator, the cluster''s jobs and the peers in from may. Disabled: the
-                      operator deletes its policy.'
+                      Restricted: only the nodes, the operator, the cluster''s jobs and the peers in from may. Auto: like
+                      Restricted if another NetworkPolicy selects the nodes, and otherwise like Open. Disabled: the operator
+                      deletes its policy.'
                     type: string
                     enum:
+                    - Auto
                     - Open
                     - Restricted
                     - Disabled
-                    default: Open
+                    default: Auto
                   from:
                     description: The peers that mode Restricted also admits, as in a NetworkPolicy. Name the replicas, the
                       source and its candidates, other readers, and Prometheus.
@@ -1962,7 +1968,7 @@ spec:
                   message: 'from applies only to mode Restricted: set that mode, or remove from'
                   fieldPath: .mode
                 default:
-                  mode: Open
+                  mode: Auto
                   from: []
                   ambient: false
               monitoring:

@@ -976,7 +976,7 @@ class Access(Model):
     users: list[User] = Field(
         default_factory=list,
         max_length=100,
-        description="Settings for the users in usersSecretRef. A user that is not listed here has all privileges.",
+        description="Settings for the users in usersSecretRef. A user that is not listed here can read all tables.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
     )
     revision: int | None = Field(
@@ -1110,6 +1110,10 @@ class Storage(Model):
         description="ReadWriteOnce, or ReadWriteOncePod if the storage supports it, which also keeps other pods on "
         "the same host from mounting the volume. Immutable.",
     )
+    encrypted_volume: bool | None = Field(
+        default=None,
+        description="Your word that the storage class encrypts its volumes, as an encrypted binlog requires.",
+    )
     retention: Retention = Field(default=Retention(), description="Limits beyond which binlogs are purged.")
     reclaim: Reclaim = Field(
         default=Reclaim.RETAIN,
@@ -1151,7 +1155,11 @@ class Backups(Model):
         max_length=200, pattern=SCHEDULE_PATTERN, description="A cron schedule in UTC, such as 0 3 * * * or @daily."
     )
     keep: int = Field(
-        default=7, ge=1, le=10000, description="How many backups to keep. Older ones are deleted after each backup."
+        default=7,
+        ge=1,
+        le=10000,
+        description="How many backups to keep, and for how many days the last one of the day. Others are deleted after "
+        "each backup.",
     )
     method: Literal["Dump", "Clone"] | None = Field(
         default=None,
@@ -1372,6 +1380,7 @@ class Services(Model):
 class NetworkPolicyMode(StrEnum):
     """Whom the cluster's NetworkPolicy admits to the MySQL and admin ports."""
 
+    AUTO = "Auto"
     OPEN = "Open"
     RESTRICTED = "Restricted"
     DISABLED = "Disabled"
@@ -1389,10 +1398,11 @@ class NetworkPolicy(Model):
     )
 
     mode: NetworkPolicyMode = Field(
-        default=NetworkPolicyMode.OPEN,
+        default=NetworkPolicyMode.AUTO,
         description="Open: everyone may reach the MySQL and admin ports, even in a namespace that denies by default. "
-        "Restricted: only the nodes, the operator, the cluster's jobs and the peers in from may. Disabled: the "
-        "operator deletes its policy.",
+        "Restricted: only the nodes, the operator, the cluster's jobs and the peers in from may. Auto: like Restricted "
+        "if another NetworkPolicy selects the nodes, and otherwise like Open. Disabled: the operator deletes its "
+        "policy.",
     )
     from_: list[NetworkPolicyPeer] = Field(
         default_factory=list,

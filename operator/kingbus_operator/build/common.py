@@ -96,6 +96,7 @@ class Inputs:
     read_token_name_taken: bool = False  # whether another application has a Secret ``<name>-read-token``
     one_pod_per_host: bool = False  # whether ``spread: Required`` is in effect
     standby_certificate: bool = False  # whether the Secret of ``source.standby.tls`` has a client certificate
+    is_isolated: bool = False  # whether another NetworkPolicy limits the nodes' ingress
     nodes_accept_standby: bool = True  # otherwise ``source.standby`` is left out of their file
     is_standby: bool = False  # whether the cluster is one now. The spec may keep the section after the takeover
 

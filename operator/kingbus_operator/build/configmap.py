@@ -61,7 +61,7 @@ def _user(inputs: Inputs, user: User) -> Json:
         "require_tls": user.require_tls,
     }
     if user.name in inputs.lost_filters or user.name in inputs.unsupported_users:
-        return item | {"privileges": []}  # without an item, it would have all of them
+        return item | {"privileges": []}  # without an item, it could replicate
     if user.query_as is not None and user.name not in inputs.query_as_disabled:
         is_mounted = user.name in inputs.cluster.spec.access.mounted_query_accounts
         file = f"{QUERY_AS_DIR}/{user.name}" if is_mounted else user.query_as.password_key
@@ -148,6 +148,7 @@ def node_config(inputs: Inputs) -> Json:
             },
             # 5% of the volume: a fixed amount would be too little on a large one and too much on a small one.
             "min_free_bytes": int(max(_MIN_FREE, size / 20)),
+            **({"encrypted_volume": True} if spec.storage.encrypted_volume else {}),
         },
         **_archive(inputs),
         "admin": {

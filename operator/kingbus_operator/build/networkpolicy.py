@@ -1,7 +1,7 @@
 """The NetworkPolicy: only the cluster's own pods may reach the Raft port. Egress is not restricted.
 
-By default the MySQL and admin ports are open to all, since replicas and scrapers are unknown. Policies add up, so that
-also overrides a namespace's default-deny.
+Replicas and scrapers are unknown, so by default the MySQL and admin ports stay as open as they are without this policy.
+Policies add up: where another one selects the nodes, as a namespace's default-deny does, this one must not admit all.
 """
 
 from kingbus_operator.api.types import Json, NetworkPolicyMode
@@ -21,14 +21,21 @@ def network_policy(inputs: Inputs) -> list[Json]:
     pods: Json = {"matchLabels": selector(inputs.cluster.name)}
     nodes: Json = {"from": [{"podSelector": pods}]}
     clients = _ports("mysql", "admin", _TUNNEL_PORT) if wanted.ambient else _ports("mysql", "admin")
-    if wanted.mode is NetworkPolicyMode.OPEN:
+    is_auto = wanted.mode is NetworkPolicyMode.AUTO
+    if wanted.mode is NetworkPolicyMode.OPEN or (is_auto and not inputs.is_isolated):
         ingress = [nodes | _ports("raft"), clients]
     else:
-        ingress = [nodes, clients | {"from": [*_own_clients(inputs), *wanted.from_]}]
+        others = [_chart_servers(inputs)] if is_auto else wanted.from_
+        ingress = [nodes, clients | {"from": [*_own_clients(inputs), *others]}]
         if wanted.ambient:
             ingress.append({"from": [{"ipBlock": {"cidr": cidr}} for cidr in _PROBE_RANGES]} | _ports("admin"))
     spec: Json = {"podSelector": pods, "policyTypes": ["Ingress"], "ingress": ingress}
     return [manifest(inputs, "networking.k8s.io/v1", "NetworkPolicy", inputs.cluster.name, spec=spec)]
+
+
+def _chart_servers(inputs: Inputs) -> Json:
+    labels = {"app.kubernetes.io/name": "kingbus-mysql", "app.kubernetes.io/instance": inputs.cluster.name}
+    return {"podSelector": {"matchLabels": labels}}
 
 
 def _ports(*ports: str | int) -> Json:

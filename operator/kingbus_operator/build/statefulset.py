@@ -346,8 +346,8 @@ def _volumes(inputs: Inputs) -> list[Json]:
         *archive_volumes(inputs),
     ]
     if spec.access.users_secret_ref is not None and spec.access.users:
-        # A users file in the passwords Secret overrides ours, because it comes later. Unlisted users have all
-        # privileges, so ours is not optional: pods then keep it if its Secret is deleted.
+        # A users file in the passwords Secret overrides ours, because it comes later. Unlisted users get all
+        # tables, so ours is not optional: pods then keep it if its Secret is deleted.
         list_: Json = {"name": names.admin_secret, "items": [{"key": USERS, "path": USERS}]}
         passwords: Json = {"name": spec.access.users_secret_ref.name, "optional": True}
         sources = [{"secret": secret} for secret in (list_, passwords, *_query_passwords(inputs))]

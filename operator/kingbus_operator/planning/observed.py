@@ -307,6 +307,7 @@ class Observed:
     unsupported_users: frozenset[str] = frozenset()  # users with a setting that some node would reject
     dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
     lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
+    is_isolated: bool = False  # whether another NetworkPolicy limits the nodes' ingress; read only in the mode Auto
     stalled_backup_jobs: Sequence[DeleteBackupJob] = ()
     fill_job: JobView | None = None
     cluster_id: str = ""  # value of ``status.clusterId``

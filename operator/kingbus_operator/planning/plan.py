@@ -335,6 +335,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         unsupported_users=observed.unsupported_users,
         dotted_users=observed.dotted_users,
         lost_filters=observed.lost_filters,
+        is_isolated=observed.is_isolated,
         cluster_domain=desired.cluster_domain,
         listen_host=desired.listen_host,
         operator_namespace=desired.operator_namespace,

@@ -50,6 +50,7 @@ from kingbus_operator.planning.observed import (
     ordinal_in,
 )
 from kingbus_operator.shell import pod_status
+from kingbus_operator.shell.isolation import is_isolated
 from kingbus_operator.shell.jobs import read_job, stalled_backup_jobs
 from kingbus_operator.shell.refused_pods import refused_pods
 from kingbus_operator.shell.server_set import read_server_set
@@ -132,6 +133,7 @@ async def observe(
         unsupported_users=unsupported,
         dotted_users=dotted_users(access, passwords),
         lost_filters=frozenset(lost),
+        is_isolated=await is_isolated(api, cluster, pod_bodies),
         stalled_backup_jobs=stalled_jobs,
         fill_job=await read_job(api, cluster.namespace, names.fill) if cluster.spec.source.auto_fill else None,
         cluster_id=cluster.cluster_id,

@@ -113,7 +113,8 @@ create_exporter_account() {
     create_account "$EXPORTER" 127.0.0.1
     sql "ALTER USER '$EXPORTER'@'127.0.0.1' WITH MAX_USER_CONNECTIONS 3 PASSWORD EXPIRE NEVER;
         GRANT PROCESS, REPLICATION CLIENT ON *.* TO '$EXPORTER'@'127.0.0.1';
-        GRANT SELECT ON performance_schema.* TO '$EXPORTER'@'127.0.0.1';"
+        GRANT SELECT ON performance_schema.* TO '$EXPORTER'@'127.0.0.1';
+        DROP USER IF EXISTS '$EXPORTER'@'_%';"  # a standby of release 0.6.0 has made that one for all hosts
 }
 
 # Prints the scripts' names in order. Kubernetes allows only letters, digits, '-', '_' and '.' in them.

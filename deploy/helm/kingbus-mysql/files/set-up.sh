@@ -4,15 +4,16 @@ mysql() { command mysql --socket="$FIRST_START_SOCKET" "$@"; }
 
 . "$FIRST_START_SCRIPTS/prepare.sh"
 
-# A standby takes no writes, so the Job for the application cannot create the exporter's account.
+# A standby takes no writes, so the Job for the application cannot create the exporter's account. It works only within
+# the pod, and no statement of the source names it.
 for_standby=
 if [[ $host != % ]]; then
     for_standby="RENAME USER root@'%' TO root@'$host';"
     [[ -z ${EXPORTER_PASSWORD:-} ]] || for_standby+="
-CREATE USER mysqld_exporter@'$host' IDENTIFIED BY '$(sql_text "$EXPORTER_PASSWORD")'
+CREATE USER mysqld_exporter@'127.0.0._' IDENTIFIED BY '$(sql_text "$EXPORTER_PASSWORD")'
   WITH MAX_USER_CONNECTIONS 3 PASSWORD EXPIRE NEVER;
-GRANT PROCESS, REPLICATION CLIENT ON *.* TO mysqld_exporter@'$host';
-GRANT SELECT ON performance_schema.* TO mysqld_exporter@'$host';"
+GRANT PROCESS, REPLICATION CLIENT ON *.* TO mysqld_exporter@'127.0.0._';
+GRANT SELECT ON performance_schema.* TO mysqld_exporter@'127.0.0._';"
 fi
 
 # The entrypoint would put root's password into SQL without quoting it, so it has left root without one.
