@@ -69,6 +69,7 @@ from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_ser
 from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour
 from kingbus_node.failover.shutdown_witnesses import ShutdownWitnesses
 from kingbus_node.failover.source_watch import SourceWatch
+from kingbus_node.failover.stale_readers import ending_stale_readers
 from kingbus_node.failover.standby import standby_status
 from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.takeover import RequestedTakeover, TakeoverCommand
@@ -427,6 +428,7 @@ class FailoverController:
                 contextlib.suppress(ConfigError),
                 self.topology.polling(leader_term, self.source_watch.unreachable_for(self.topology.source())),
                 routing_reads(self.topology, leader_term),
+                ending_stale_readers(self.topology),
             ):
                 self._reconcile(leader_term)
         self._sleep(leader_term, _ROUND_INTERVAL)

@@ -49,7 +49,8 @@ def steps_after_takeover(seen: Observation, takeover: Takeover, found: External 
 def _replication_statements(seen: Observation) -> str:
     node = next((at for at, is_up in sorted(seen.nodes.items(), key=str) if is_up), Address("NODE", 3306))
     dialect = Dialect.of(seen.metadata.source.version)
-    return way_back_statements(dialect, node, _WAY_BACK_USER, tls=seen.config.serve.tls.cert is not None)
+    needs_tls = seen.config.serve.tls.cert is not None or seen.config.source.tls.is_required  # as new users then do
+    return way_back_statements(dialect, node, _WAY_BACK_USER, tls=needs_tls)
 
 
 def rewind_steps(seen: Observation) -> Iterator[Text]:

@@ -80,16 +80,21 @@ def status(stage):
 
 
 @pytest.mark.parametrize("release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
-def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, release, tmp_path):
+def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, release, tmp_path, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")  # a pod also ends the sessions that a Service has routed
     stage = begin(release, nodes=1, failover={"max_read_lag": "2s"})
     source, replica = stage.servers
     empty = pool.server(release)
     empty.sql("SET sql_log_bin = 0", *accounts(empty.binaries), "SET GLOBAL read_only = 1")
     with applications(stage, tmp_path) as reader:
         reader.wait_for(replica)
-        with closing(replica.connect()) as blocker:
+        with closing(replica.connect()) as blocker, closing(replica.connect(user=APPLICATION)) as pooled:
+            pooled.select_db(TABLE.partition(".")[0])
             blocker.query(f"LOCK TABLES {TABLE} READ")  # the replica still receives everything
             reader.wait_for(source)
+            open_session = f"SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {pooled.thread_id()}"
+            wait_until(lambda: not replica.sql(open_session), 60, "the leader to end the pooled session")
+            blocker.ping(reconnect=False)
             behind = f"{stage.name(replica)} is more than 2 s behind"
             wait_until(lambda: behind in status(stage), 60, "status to give the reason", interval=0.5)
         reader.wait_for(replica)

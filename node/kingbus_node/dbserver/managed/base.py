@@ -33,7 +33,11 @@ from kingbus_node.dbserver.managed.lost_accounts import (
     read_lost_admin,
 )
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
-from kingbus_node.dbserver.managed.privileged_clients import read_privileged_applications, watch_for_applications
+from kingbus_node.dbserver.managed.privileged_clients import (
+    read_applications,
+    read_privileged_applications,
+    watch_for_applications,
+)
 from kingbus_node.dbserver.managed.quick_skips import SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
@@ -301,6 +305,12 @@ class ManagedServer(ABC):
     def has_active_clients(self) -> bool:
         """Return whether a client that has not been killed is running a statement, which may be a commit."""
         return any(s.command != "Sleep" for s in read_clients(self._server, self.cluster))
+
+    def end_applications(self, deadline: float) -> None:
+        """Kill the clients that use a database with user data, except backups and administrators."""
+        for session in read_applications(self._server, self.cluster):
+            with contextlib.suppress(QueryError):  # it has already ended, or has more privileges than ours
+                self.execute(deadline, f"KILL {session.id}")
 
     def _kill_clients(self, deadline: float | None) -> None:
         for _ in range(KILL_ROUNDS):

@@ -7,10 +7,11 @@ DBAs and monitoring pass the fence too. So an application is recognised by what 
 database with user data, and on a fenced server it comes back after a kill.
 """
 
+import contextlib
 from collections.abc import Collection
 from typing import Final
 
-from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.fence_privileges import read_privileged_writers
 from kingbus_node.dbserver.facts.sessions import ServerSession
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, read_clients
@@ -53,6 +54,14 @@ def read_privileged_applications(server: Queries, cluster: ClusterIdentity, know
     sessions = [one for one in read_clients(server, cluster) if _has_user_data(one) and ":" in one.host]
     privileged = read_privileged_writers(server) if sessions else set()
     return {one.id: one.client for one in sessions if one.user in privileged or one.id in known}
+
+
+def read_applications(server: Queries, cluster: ClusterIdentity) -> list[ServerSession]:
+    """Return the sessions that use a database with user data. An account with RELOAD takes backups, or is a DBA's."""
+    administrators = set()
+    with contextlib.suppress(QueryError):  # the admin account of an earlier release may not read that table
+        administrators = {user for (user,) in server.query("SELECT User FROM mysql.user WHERE Reload_priv = 'Y'")}
+    return [one for one in read_clients(server, cluster) if _has_user_data(one) and one.user not in administrators]
 
 
 def _has_user_data(session: ServerSession) -> bool:
