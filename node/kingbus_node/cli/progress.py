@@ -11,6 +11,7 @@ from kingbus_node.cli import output
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import ShutdownSignal
 
@@ -48,6 +49,9 @@ class Progress(Observer):
         if server != self._server:
             self._server = server
             click.echo(f"-- On {output.printable(str(server))}:", err=not self.prints_script)
+        if self.hides_statements:
+            self.note(f"Not shown in a Job's log: {counted(len(statements), 'statement')}.")
+            return
         for statement in statements:
             click.echo(f"{output.escaped(statement, lines=True)};", err=not self.prints_script)
 

@@ -53,7 +53,6 @@ def test_load_continues_after_a_crash_with_the_tables_that_differ_and_skips_the_
         "DELETE FROM shop.parent WHERE id = 7",
         "ALTER TABLE shop.keyed DROP KEY n",
         "ALTER TABLE shop.legacy DISABLE KEYS",
-        "CREATE TABLE shop.stray (id INT)",
         "FLUSH ENGINE LOGS",
     )
     server.kill()

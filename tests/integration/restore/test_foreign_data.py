@@ -63,6 +63,16 @@ def test_interrupted_restore_keeps_an_added_database(shop, server):
     assert_refused(shop, server, "mine.t")
 
 
+def test_killed_restore_keeps_a_table_that_was_added_to_its_database(shop, server):
+    with ending_at_the_last_moment(), mock.patch.object(into, "record_objects"):  # a kill leaves no list of tables
+        assert reason(shop.restore, server) is Reason.INTERRUPTED
+    server.sql(UNLOGGED, "CREATE TABLE shop.saved (id INT PRIMARY KEY)")
+    assert_refused(shop, server, "shop.saved")
+    server.sql(UNLOGGED, "DROP TABLE shop.saved")
+    shop.restore(server)
+    assert "later.t" in user_tables(server)
+
+
 def test_interrupted_fill_of_a_replica_keeps_an_added_database(shop, server):
     with ending_at_the_last_moment():
         assert shop.try_add(server, "--backup", shop.backup).exception is not None

@@ -70,6 +70,12 @@ class Tokyo(Shop):
         source.sql("RENAME TABLE app.link TO app.pair")
         self.archive()
 
+    def cli(self, server, *arguments, **options):
+        return super().cli(server, "--accept-difference=binlog_filters", *arguments, **options)
+
+    def restore(self, *arguments, **request):
+        return super().restore(*arguments, **{"accepted_differences": ["binlog_filters"], **request})
+
     def empty_server(self) -> Server:
         with session(self._server) as server:
             remove_channels(server)
@@ -89,6 +95,8 @@ def tokyo(request: pytest.FixtureRequest, module_pool: Pool):
 
 def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tokyo: Tokyo) -> None:
     server = tokyo.empty_server()
+    assert reason(tokyo.restore, server, accepted_differences=[]) is Reason.DIFFERS
+    assert server.sql("SHOW DATABASES LIKE 'app'") == []
     skipping = "--skip-gtid", tokyo.mistake, "--before-gtid", tokyo.numbering
     done = tokyo.cli(server, *skipping, check=False)
     assert "is complete" in done.stderr, done.stdout + done.stderr

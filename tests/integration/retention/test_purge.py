@@ -97,8 +97,9 @@ def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None
     files = three_files(chain)
     purge = ("binlogs", "purge", "--to", files[-1])
     assert str(one["id"]) in kingbus(chain.node, *purge, "--dry-run").stdout
-    assert logs(chain.node) == files
-    assert str(one["id"]) in kingbus(chain.node, *purge).stderr, "where nobody can be asked he is named all the same"
+    refused = kingbus(chain.node, *purge, check=False)  # nobody can be asked
+    assert (refused.returncode, str(one["id"]) in refused.stderr, logs(chain.node)) == (1, True, files)
+    assert str(one["id"]) in kingbus(chain.node, *purge, "--yes").stderr
     assert logs(chain.node) == files[-1:]
     replica.sql(f"START {word}")
     assert "1236" in refusal(replica)

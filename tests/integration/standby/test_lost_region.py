@@ -162,6 +162,8 @@ def test_errant_transactions_of_a_returned_region_are_saved_and_rewound(pool, re
         assert "found no difference" in regions.rewind_and_compare(server).stderr
 
     assert [b"errant" in file.read_bytes() for file in east.directory.glob("errant-*.binlog")] == [True, True]
+    east.wait(lambda found: "source errant dismiss" in str(found.verdict.text), "a question about those commits")
+    east.run("source", "errant", "dismiss", "--all")
     regions.assert_roles_can_change()
 
 

@@ -3,6 +3,7 @@
 import os
 import re
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -10,6 +11,7 @@ import pytest
 from support.jobs.spare_site import SpareSite
 from support.jobs.undo_site import MARIADB, MYSQL
 
+from kingbus_node.cli.job import ADAPT
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.jobs.recovery.undo import table_restorer
 
@@ -118,12 +120,14 @@ def test_dropped_database_returns_with_an_earlier_mistake_undone(site):
     site.run(f"{FILLED}; {CHILD}")
     before = site.state()
     names = site.mistake("UPDATE t SET n = 0; DROP DATABASE d")
-    result = site.undo(*names)
+    end = site.end()
+    assert "views, routines and events" in site.undo(*names, code=3)["stderr"]
+    assert site.end() == end
+    result = site.undo(*names, "--table", "`d`.*")
     assert result["tables"] == ["d.c", "d.t"]
-    assert "views, routines and events of d are not restored" in result["stderr"]
     assert site.state() == before
     with site.unchanged():
-        site.undo(*names)
+        site.undo(*names, "--table", "`d`.*")
 
 
 def test_conflict_leaves_no_staging_table_and_a_cascade_reaches_one(site):
@@ -135,6 +139,17 @@ def test_conflict_leaves_no_staging_table_and_a_cascade_reaches_one(site):
     assert (row["table"], row["kind"]) == ("d.c", "parent_gone")
     assert row["detail"].endswith(" of d.c")
     assert site.state() == before
+
+    as_job = ADAPT.set(lambda context: replace(context, is_remote=True))
+    try:
+        logged = site.undo(*names, code=4)
+        dry_run = site.command(*names, "--skip-conflicts", "--dry-run").output
+    finally:
+        ADAPT.reset(as_job)
+    assert (logged["conflict_rows"], "parent row" in logged["stderr"] + dry_run) == ([], False)
+    assert "parent_gone" in Path(logged["saved_to"]).read_text()
+    assert "Not shown in a Job's log" in dry_run
+    assert not re.search("^(BINLOG|INSERT|CREATE)", dry_run, re.MULTILINE)
     with after_ddl("CREATE DEFINER", lambda _: site.run("DELETE FROM t WHERE id = 3")):
         site.undo(*names, "--skip-conflicts")
     assert list(site.state()[0]["c"][1]) == [(2,)]

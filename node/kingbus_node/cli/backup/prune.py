@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 prune_options = all_of(
     click.option(
-        "--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep."
+        "--keep",
+        required=True,
+        metavar="N",
+        type=click.IntRange(min=1),
+        help="Keep the newest N backups, and the last one of each of the latest N days that have any.",
     ),
     click.option(
         "--binlogs",

@@ -138,7 +138,7 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
     help="Delete the files only from the nodes' disks. Replicas can still read them, because the nodes then serve them "
     "from the archive in object storage.",
 )
-@click.option("--yes", is_flag=True, help="Skip the confirmation prompt. Without a terminal there is no prompt.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt, and purge even what a known replica needs.")
 @output_option
 @with_client
 def purge(
@@ -147,7 +147,8 @@ def purge(
     """Purge old binlog files on all nodes, except those that a connected replica still needs.
 
     A disconnected replica that needs the files gets error 1236 when it reconnects. The command lists the known ones,
-    and on a terminal asks for confirmation. Disk space is freed in whole segments of storage.segment_bytes.
+    and on a terminal asks for confirmation. Without a terminal, it refuses if there may be any. Disk space is freed in
+    whole segments of storage.segment_bytes.
 
     With an archive, purged files stay in the bucket for `kingbus restore`, but are never served to replicas again. To
     free disk space and keep serving them, add --keep-archived.
@@ -162,14 +163,21 @@ def purge(
         freed = _free_disk(client, to, until, dry_run=dry_run)
         show(client.last_json, form, _freed_report(freed, dry_run=dry_run))
         return
-    if dry_run or prompts:
+    if dry_run or not yes:
         plan = client.purge(to, until, dry_run=True)
-        if dry_run or not plan.files:
+        if dry_run or (prompts and not plan.files):
             show(client.last_json, form, _plan_report(plan))
             return
-        click.echo(_plan_report(plan).plain, err=True)
-        click.confirm("Purge them?", abort=True, err=True)
-        # Purge only what was confirmed, even if a replica has disconnected since.
+        if prompts:
+            click.echo(_plan_report(plan).plain, err=True)
+            click.confirm("Purge them?", abort=True, err=True)
+        elif plan.files and (plan.cut_off or plan.silent):
+            click.echo(_add_affected(Report(), plan).plain, err=True)
+            raise click.ClickException("a replica may still need these files, so none was purged. To do so, add --yes")
+        if not plan.files:
+            show(client.last_json, form, _purged_report(plan))
+            return
+        # Purge only what was checked, even if a replica has disconnected since.
         to = plan.oldest
         until = None
     result = client.purge(to, until)

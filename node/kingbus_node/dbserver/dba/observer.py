@@ -16,6 +16,7 @@ class Observer:
 
     def __init__(self, *, dry_run: bool = False) -> None:
         self.dry_run = dry_run
+        self.hides_statements = False  # `show` only counts them
         self._noted: set[Text] = set()
 
     def step(self, text: Text) -> None:

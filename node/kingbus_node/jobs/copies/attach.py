@@ -26,6 +26,7 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.follow import Follower
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_file
 from kingbus_node.util.problems import Message, Text
 
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
@@ -86,7 +87,7 @@ def _try_account(session: DbaSession, cluster: ClusterView, account: Replication
         session.observer.note(Message(f"The account {account.user} cannot be checked in advance: ", why, "."))
 
     # --node-ca names a file on the replica's host, and this command may run on another.
-    if account.ca and not Path(account.ca).is_file():
+    if account.ca and not is_file(Path(account.ca)):
         note_not_tried(f"this machine lacks {account.ca}")
         return
     tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()

@@ -14,6 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.util.files import is_file
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -146,7 +147,7 @@ def _partial(head: bytes, *, has_accounts: bool) -> str:
 
 def _read(path: Path) -> Iterator[bytes]:
     """Yield the file's contents, decompressed if its first bytes are those of gzip or zstd."""
-    if not path.is_file():  # a pipe could be read only once
+    if not is_file(path):  # a pipe could be read only once
         advice = Message("see ", suggest("backup list"))
         raise OperationError(f"{path} is neither a file nor the id of a backup", Reason.BACKUP, advice=advice)
     try:

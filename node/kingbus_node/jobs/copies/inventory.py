@@ -44,7 +44,7 @@ class Inventory:
         databases = list_databases(session)
         # A restore has recorded every object, so anything else is foreign.
         if self.objects is not None:
-            return sorted(_list_objects(session, databases).difference(self.objects))
+            return sorted(list_objects(session, databases).difference(self.objects))
         # Only the databases are recorded, so anything inside them counts as Kingbus's own, unless it is known not to.
         ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
@@ -53,8 +53,8 @@ class Inventory:
 
         own = set(map(fold, self.databases))
         other_databases = [name for name in databases if fold(name) not in own]
-        known = _list_objects(session, {str(name.database) for name in self.foreign}).intersection(self.foreign)
-        return sorted(known | _list_objects(session, other_databases))
+        known = list_objects(session, {str(name.database) for name in self.foreign}).intersection(self.foreign)
+        return sorted(known | list_objects(session, other_databases))
 
 
 def record_databases(session: DbaSession, foreign: Sequence[TableName] = ()) -> None:
@@ -67,7 +67,7 @@ def record_objects(session: DbaSession) -> None:
     # There is none if the load has met a part of the dump that it did not understand.
     if (begun := Inventory.read(session)) is not None and begun.objects is None:
         databases = list_databases(session)
-        _save(session, Inventory(databases, sorted(_list_objects(session, databases).difference(begun.foreign))))
+        _save(session, Inventory(databases, sorted(list_objects(session, databases).difference(begun.foreign))))
 
 
 class LoadRecorder:
@@ -105,7 +105,7 @@ def _save(session: DbaSession, inventory: Inventory | None) -> None:
     session.run(journal.attach(journal.Attachment.INVENTORY, inventory))
 
 
-def _list_objects(session: DbaSession, databases: Iterable[str]) -> set[TableName]:
+def list_objects(session: DbaSession, databases: Iterable[str]) -> set[TableName]:
     """Return the tables, views, routines and events in some databases."""
     # The database of ``binlogs undo --spare`` is Kingbus's own, and never counts as foreign.
     names = ", ".join(quote(name) for name in databases if name != UNDO_SCHEMA)

@@ -73,11 +73,12 @@ def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]
 
 def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) -> dict[str, Text]:
     """Explain, by id, the backups that can hold older binlogs than the newest `keep` usable ones do."""
-    beyond_keep = [item.id for item in kept if item.state is BackupState.USABLE][:-keep]
+    usable = [item for item in kept if item.state is BackupState.USABLE]
+    beyond_keep = {item.id for item in usable[:-keep]}.difference(_last_of_each_day(usable)[-keep:])
     advice: dict[str, Text] = {}
     for item in kept:
         text: Text
-        # `surplus_backups` spares a usable backup beyond `keep` only if it is the newest of its kind.
+        # Beyond `keep` backups and days, `surplus_backups` spares a usable one only if it is the newest of its kind.
         if item.id in beyond_keep and item.backup is not None:
             kind = item.backup.kind
             text = f"It is the newest usable {kind} backup, so it stays until you take another {kind} backup."
@@ -99,7 +100,8 @@ def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBac
 
     The newest `keep` usable ones stay, or if there are fewer, the newest without binlogs as well. Others do not count:
     one that is ahead may be of another server, and never become usable. The newest usable one of each kind stays too,
-    because a clone is the fastest, and a dump fits any server. If none is usable, nothing is deleted. Backups of other
+    because a clone is the fastest, and a dump fits any server. So does that of each of the last `keep` days that have
+    any, or a few backups by hand would delete the week. If none is usable, nothing is deleted. Backups of other
     archives, and those whose manifest cannot be read, are not ours to judge: the key may just be missing here.
     """
     own = [item for item in listed if item.backup is not None and item.state is not BackupState.OTHER_ARCHIVE]
@@ -109,7 +111,13 @@ def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBac
     without_binlogs = [item for item in own if item.state is BackupState.NO_BINLOGS]
     oldest_kept = min(item.id for item in [*without_binlogs, *usable][-keep:])
     newest: dict[BackupKind, str] = {item.backup.kind: item.id for item in usable if item.backup is not None}
-    return [item for item in own if item.id < oldest_kept and item.id not in newest.values()]
+    spared = {*newest.values(), *_last_of_each_day(usable)[-keep:]}
+    return [item for item in own if item.id < oldest_kept and item.id not in spared]
+
+
+def _last_of_each_day(backups: Sequence[ListedBackup]) -> list[str]:
+    """Return their ids, oldest first. An id begins with its day in UTC."""
+    return [*{item.id.partition("T")[0]: item.id for item in backups}.values()]
 
 
 def abandoned_backups(parts: Mapping[str, StoredParts], finished: Collection[str], now: float) -> list[str]:

@@ -1,11 +1,22 @@
 """Names what a restore cannot make equal to the source, and cannot compare either."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.store.source_variables import SourceVariables
 from kingbus_node.util.listing import list_some
+
+
+def refuse_binlog_filters(source: SourceVariables | None, accepted: Collection[str]) -> None:
+    """Raise OperationError if the source keeps some databases out of its binlog, unless that is `accepted`."""
+    if source is not None and source.binlog_filters and "binlog_filters" not in accepted:
+        raise OperationError(
+            f"the source has {source.binlog_filters}, so the binlogs lack some changes since the backup",
+            Reason.DIFFERS,
+            advice="To leave the filtered databases as they are in the backup, add --accept-difference binlog_filters",
+        )
 
 
 def binlog_filter_warnings(source: SourceVariables | None) -> Iterator[str]:

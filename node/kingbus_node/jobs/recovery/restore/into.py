@@ -44,6 +44,7 @@ from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.jobs.copies.same_behaviour import SameBehaviour
 from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
 from kingbus_node.jobs.copies.source_setup import source_runs_events
+from kingbus_node.jobs.recovery.restore.caveats import refuse_binlog_filters
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
@@ -69,6 +70,7 @@ from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
 from kingbus_node.store.behaviour import ServerSetup
 from kingbus_node.store.errors import StoreError
+from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 
@@ -102,6 +104,8 @@ class RestoreInto:
         self._setup = self._read_setup(plan)
         if not isinstance(plan, NothingToDoPlan):
             self._behaviour(plan).check()
+            if not (plan.replay.is_empty or request.accept_differences or request.spare):
+                refuse_binlog_filters(stored_variables(self._restore.state.metadata), request.accepted_differences)
         return plan
 
     def _read_setup(self, plan: RestorePlan) -> ServerSetup | None:

@@ -51,6 +51,9 @@ def checks(restore: Restore, flavor: Flavor, own_id: int) -> Iterator[Check]:
     yield from _setting_checks(flavor, restore.state)
     yield from _mysql_gtid_checks(restore) if flavor is Flavor.MYSQL else _mariadb_gtid_checks(restore)
     yield from _made_up_checks(restore.state)
+    if (source := stored_variables(restore.state.metadata)) is not None and source.binlog_filters:
+        advice = "SET @accept_differences = 1 to leave the databases behind its filter as in the backup"
+        yield Check("@accept_differences IS NULL", quote(f"The source has a binlog filter: {advice}"))
 
 
 def _role_checks(flavor: Flavor) -> Iterator[Check]:

@@ -39,6 +39,7 @@ from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.model import Criteria
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_file
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import shell_words
@@ -202,7 +203,7 @@ class DiscardedData:
         """Return the start of a shell command that runs a client program with a login, on the user's machine."""
         # A remote job runs in a pod, whose files the user's machine does not have. A login has no `file` unless an
         # option file gives every client program that login, and even then the file need not exist.
-        if self._context.is_remote or login.file is None or not login.file.is_file():
+        if self._context.is_remote or login.file is None or not is_file(login.file):
             account = [f"--user={login.user}"]
             if login.password:
                 account.append("--password")  # which makes the program ask for it

@@ -114,7 +114,7 @@ def _keep(context: JobContext, server: ReturningServer, path: Path, result: Rejo
     """Keep the errant transactions. The cluster gets those that clients may have seen, and is degraded over them."""
     if server.check.may_be_seen:
         file_id = context.client.keep_errant(path, str(server.address), result.errant_gtids, result.transactions)
-        apply, dismiss = (suggest(f"source errant {action}", file_id) for action in ("apply", "dismiss"))
+        apply, dismiss = suggest("source errant apply", file_id), suggest("source errant dismiss", file_id)
         warning = "Clients may have seen them succeed, so the cluster is degraded until you run "
         context.observer.note(Message(warning, apply, " or ", dismiss, "."))
     return context.keep_file(path)

@@ -31,6 +31,8 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     """Take transactions back on the source. A refusal or a conflict is in the result, beside the rows that were undone
     before it. Raises OperationError, AdminError, ServerError and OSError.
     """
+    if context.is_remote:
+        context.observer.hides_statements = True  # they have the rows, and more people can read a pod's log
     login = context.login
     cluster = read_cluster(context.client)
     source = cluster.source_kind.own_server(

@@ -51,14 +51,19 @@ def report_conflicts(
     causes = (change for change in _skipped_changes(session, plan, staged) if change.is_cause)
     result.conflict_rows = list(islice(causes, _LISTED))
     session.observer.note(f"{_count_rows(result)} with later work{', and will be skipped' if will_skip else ''}:")
-    _show_rows(session, result, shown_before)
+    if not context.is_remote:
+        _show_rows(session, result, shown_before)
     result.conflict_columns = count_by_column(plan.ledger)
     # There are no counts if all conflicts are about keys or missing rows.
     if counts := ", ".join(f"{name} in {count:,}" for name, count in result.conflict_columns.items()):
         session.observer.note(f"Changed again, by column: {counts}")
     for line in _describe_reused_keys(session, plan, result.conflict_rows):
         session.observer.note(line)
-    if will_skip or result.conflicts > _LISTED:
+    if context.is_remote:  # more people can read a pod's log than the tables, so the rows go only into the file
+        result.conflict_rows = []
+        save()
+        session.observer.note(f"  see {result.saved_to}")
+    elif will_skip or result.conflicts > _LISTED:
         session.perform(save, preview=lambda: None)
     if not will_skip:
         raise _conflicts_error(result, unpaired)

@@ -46,6 +46,7 @@ from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableCon
 from kingbus_node.jobs.recovery.undo.selection import Selection
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.jobs.recovery.undo.table_restorer import TableRestorer
+from kingbus_node.util.files import exists
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.problems import Message
 from kingbus_node.util.startup import collecting_rarely
@@ -225,7 +226,7 @@ class UndoRun:
         conflict_file = ConflictFile(request.save_dir, mistake, str(request.choice))
         request.choice.select_tables(session, mistake)
         # An earlier run has saved the rows that it skipped, so the summary names that file again.
-        if result.undone_by and conflict_file.path.exists():
+        if result.undone_by and exists(conflict_file.path):
             result.saved_to = conflict_file.path
         # A foreign key that was dropped after the mistake may have cascaded its deletes. --accept-cascades says that
         # the user does without such rows.
@@ -234,6 +235,8 @@ class UndoRun:
             parts = [part for part in mistake.parts if part.rows_left or request.spare is not None]
             check_former_keys(session, mistake, parts, later_log.dropped_keys)
         restorer = TableRestorer(session, mistake, later_log.dropped_tables.pending, request.choice)
+        if not request.tables:
+            restorer.refuse_dropped_database()
         return _Work(mistake, later_log, restorer, conflict_file)
 
     def _undo_definitions(self, work: _Work) -> None:

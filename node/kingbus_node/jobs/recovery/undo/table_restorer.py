@@ -27,7 +27,7 @@ from kingbus_node.jobs.recovery.undo.lost_tables import LostTable, counter_of
 from kingbus_node.jobs.recovery.undo.mistake import Mistake
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention
+from kingbus_node.util.suggestions import mention, shell_words
 
 
 class _TableState(Enum):
@@ -177,10 +177,17 @@ class TableRestorer:
             yield "A dry run creates no table, so it neither shows these rows nor checks them for conflicts."
         for name in self._low_counters:
             yield f"AUTO_INCREMENT of {name} goes back up to {self._counters[name]}."
-        # A DROP DATABASE names its database with None for the table.
-        dropped_databases = {lost.name.database for lost in self._states if lost.removal.tables[0].table is None}
-        for database in dropped_databases:
-            yield f"The views, routines and events of {database} are not restored. To get them, restore a server."
+
+    def refuse_dropped_database(self) -> None:
+        """Raise CannotUndoError for a DROP DATABASE, of which only the tables can come back."""
+        for lost in self._states:
+            if lost.removal.tables[0].table is None:  # as a DROP DATABASE names its database
+                pattern = f"{quote_name(str(lost.name.database))}.*"
+                raise lost.original.transaction.cannot_undo(
+                    Obstacle.DDL,
+                    f"dropped the database {lost.name.database}, whose views, routines and events cannot be undone",
+                    advice=f"Restore a server. Or to bring back only its tables, add --table {shell_words(pattern)}",
+                )
 
     def _describe_missing(self, lost: LostTable) -> Iterator[Text]:
         """Yield the lines about a dropped table that the undo will create."""
