@@ -81,6 +81,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import audit, logging_setup
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.startup import raise_open_file_limit
@@ -510,7 +511,7 @@ class Node:
         """Delete the log that was set aside once this node votes again, or needs the space to catch up."""
         kept = self.config.node.data_dir / SET_ASIDE
         cluster = self._cluster
-        if not kept.exists():
+        if not exists(kept):
             return
         if cluster.has_quorum_contact and cluster.is_voter:
             reason = "this node votes again"

@@ -97,11 +97,12 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
     wait_caught_up(target, former, TIMEOUT)
 
 
-@_forwards("order/check_rejoin", "order/attach")
+@_forwards("order/check_rejoin", "order/attach", "order/list_errant")
 def check_rejoin_and_attach(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     server = {"server": _address(mixed.replica)}
     identified = server | {"identity": _identity(mixed.replica), "server_id": mixed.replica.value("SELECT @@server_id")}
-    call(follower, "POST", "/v1/source/rejoin/check", identified)
+    # Only then does a command list errant transactions, which both nodes must support.
+    assert not call(follower, "POST", "/v1/source/rejoin/check", identified).get("may_be_seen")
     call(follower, "POST", "/v1/source/readmit", server | {"provisioning": True})
 
     def statements() -> list[object]:

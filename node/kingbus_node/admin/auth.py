@@ -1,8 +1,9 @@
 """Access control for the admin API: the bearer tokens, and protection against cross-site requests.
 
 1. Each route names the `Access` that it needs, by default that of the admin token. Without a token, the configuration
-   only allows listening on a loopback address, and every client there is an administrator. The checks for load
-   balancers ignore the token: its rotation must not shut applications out.
+   only allows listening on a loopback address. Root and the node's own user are then administrators, since they can
+   read its files anyway, and other users may only look. The checks for load balancers ignore the token: its rotation
+   must not shut applications out.
 2. The token files are reloaded when they change, so rotating a token needs no restart. Meanwhile the old and the new
    token are valid (see `util.rotating`).
 3. Any site open in a browser on this machine can reach loopback. Requests that change state are therefore refused if
@@ -14,6 +15,7 @@
 import asyncio
 import hmac
 import logging
+import os
 from collections.abc import Iterable
 from enum import IntEnum
 from http import HTTPStatus
@@ -22,6 +24,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
+from kingbus_node.admin.local_user import owner_of
 from kingbus_node.admin.problems import problem
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.util.addresses import is_ip_address
@@ -33,6 +36,10 @@ logger = logging.getLogger(__name__)
 
 _READ_ONLY: Final = (
     "the read-only token allows no commands, and no access to the contents of binlogs: use the admin token"
+)
+_OTHER_USER: Final = (
+    "without a token this node takes commands, and shows the contents of binlogs, only for its own user and root: run "
+    "this as one of those, or set admin.token_file"
 )
 _UNKNOWN_NAME = (
     "without a token this node only accepts an IP address, localhost or the name in admin.advertise as Host: use one "
@@ -61,10 +68,10 @@ class AccessControl:
         """Take over the settings that need no restart. Any thread may call this."""
         self._read_token_file = settings.read_token_file
 
-    async def granted(self, request: web.Request) -> Access:
+    async def granted(self, request: web.Request, needed: Access) -> Access:
         """Return the access that the request's token grants. Raises CommandRejected if the admin token is unusable."""
         if self.admin_token is None:
-            return Access.ADMIN
+            return Access.ADMIN if needed is Access.ADMIN and await _is_own_user(request) else Access.READ
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         if scheme.lower() != "bearer":
             return Access.PUBLIC
@@ -90,7 +97,7 @@ class AccessControl:
         if granted >= needed:
             return None
         if granted is Access.READ:
-            return problem(HTTPStatus.FORBIDDEN, _READ_ONLY)
+            return problem(HTTPStatus.FORBIDDEN, _OTHER_USER if self.admin_token is None else _READ_ONLY)
         response = problem(HTTPStatus.UNAUTHORIZED, "expected the header Authorization: Bearer <token>")
         response.headers["WWW-Authenticate"] = 'Bearer realm="kingbus"'
         return response
@@ -106,6 +113,11 @@ class AccessControl:
             return []
         self._logged_error = ""
         return tokens
+
+
+async def _is_own_user(request: web.Request) -> bool:
+    client, server = (request.get_extra_info(name) for name in ("peername", "sockname"))
+    return bool(client and server) and await asyncio.to_thread(owner_of, client[:2], server[:2]) in (0, os.geteuid())
 
 
 def _is_among(token: str, accepted: Iterable[str]) -> bool:

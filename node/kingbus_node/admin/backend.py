@@ -46,6 +46,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Corruptions, Scrub
+from kingbus_node.store.source_variables import encrypts_binlog
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -204,6 +205,7 @@ class NodeBackend:
             losing=list(self.retention.at_risk),
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
+            lacks_encryption=encrypts_binlog(state.metadata) and not config.storage.encrypted_volume,
             supports_filters=True,
             supports_keep_table_ids=True,
             supports_placement=True,

@@ -573,6 +573,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "archive": "The state of the archive; null if there is none.",
         "losing": "Disconnected readers that need binlogs which will be purged within a day.",
         "unreadable": "Why this node cannot read binlogs from the archive; empty if it can.",
+        "lacks_encryption": "The source encrypts its binlog, and this node lacks `storage.encrypted_volume`.",
         "users_error": "Why this node rejected its changed users file; empty if it did not.",
         "supports_filters": "This node accepts `tables` and `uncompress_events` in its users file.",
         "supports_placement": "This node accepts `placement`, and `priorities`, `manual_only` and `host_down_after` in "

@@ -264,8 +264,12 @@ def _node_problems(status: Status) -> Iterator[StatusProblem]:
         yield StatusProblem(ProblemCode.ARCHIVE_UNREADABLE, summary, status.unreadable, nodes=nodes)
     if status.users_error:
         summary = "serve.users_file is invalid"
-        advice = "Fix the file; until then the previous users stay in force"
+        advice = "Fix the file; until then only the users whose entries are unchanged can log in"
         yield StatusProblem(ProblemCode.USERS_FILE_INVALID, summary, status.users_error, advice, nodes)
+    if status.lacks_encryption:
+        summary = "the source encrypts its binlog, but the volume that stores it is not known to be encrypted"
+        advice = "Put the data directory on an encrypted volume, and set storage.encrypted_volume: true"
+        yield StatusProblem(ProblemCode.VOLUME_NOT_ENCRYPTED, summary, advice=advice, nodes=nodes)
     if status.config is not None and status.config.error:
         summary = "the configuration file is not in effect"
         advice = "The node keeps its previous settings until you fix that"

@@ -181,7 +181,7 @@ class AdminServer:
         granted = Access.PUBLIC
         if needed is not Access.PUBLIC:  # /livez never waits for a thread
             self._node.check_responsive()  # first, because all threads may be waiting for the disk
-            granted = await self.access.granted(request)
+            granted = await self.access.granted(request, needed)
         refused = self.access.refusal(request, needed, granted)
         if refused is not None:
             if needed is Access.ADMIN or "Authorization" in request.headers:  # the status page first tries without

@@ -129,6 +129,7 @@ class Status:
     losing: Sequence[ReaderAtRisk] = ()
     unreadable: Text = ""
     users_error: Text = ""
+    lacks_encryption: bool = False
     supports_filters: bool = False
     supports_keep_table_ids: bool = False
     supports_placement: bool = False

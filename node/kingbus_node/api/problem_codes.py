@@ -40,6 +40,8 @@ class ProblemCode(StrEnum):
     """A node is copying the log from another one."""
     NODE_BLOCKED = auto()
     """A node cannot answer requests, probably because its disk hangs."""
+    VOLUME_NOT_ENCRYPTED = auto()
+    """The source encrypts its binlog, and a node lacks `storage.encrypted_volume`."""
     DISK_FULL = auto()
     """A node's disk is full or nearly full."""
     CANNOT_LEAD = auto()

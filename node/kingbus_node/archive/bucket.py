@@ -23,7 +23,7 @@ from kingbus_node.archive.stores import Store, create_store, files_of, store_nam
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import DIRECTORY_MODE, FILE_MODE, exists, whole_file
 from kingbus_node.util.reloading import ReloadingFile
 
 logger = logging.getLogger(__name__)
@@ -179,7 +179,7 @@ class Bucket:
         request finds `PAGE` of them. Raises BucketError, OSError.
         """
         if self._directory is not None:
-            return sum((self._directory / name).exists() for name in names)
+            return sum(exists(self._directory / name) for name in names)
         missing = set(names)
         for path, _ in self._paths_after(names[0].rpartition("/")[0], names[0][:-1]):
             missing.discard(path)
@@ -279,9 +279,9 @@ def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:
 def _create_file(archive: Path, name: str, data: bytes) -> bool:
     """Create a file that appears only once it is durable, because a node that sees it may delete its own copy."""
     path = archive / name
-    path.parent.mkdir(exist_ok=True)
+    path.parent.mkdir(DIRECTORY_MODE, exist_ok=True)
     try:
-        with whole_file(path, 0o666, replace=False) as file:
+        with whole_file(path, FILE_MODE, replace=False) as file:
             if os.geteuid() == 0 and (owner := archive.stat()).st_uid != 0:
                 _hand_over(file.fileno(), path.parent, owner)
             file.write(data)

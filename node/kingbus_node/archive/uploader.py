@@ -17,6 +17,7 @@ from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import (
     HEAD_SIZE,
+    KeysError,
     ObjectError,
     ObjectMetadata,
     headers_in,
@@ -30,6 +31,7 @@ from kingbus_node.store.entry import HEADER_SIZE, Flag, Header, Kind, Meta, pars
 from kingbus_node.store.errors import CorruptLogError, StoreError
 from kingbus_node.store.index import entry_sizes
 from kingbus_node.store.segments import Segment, Segments
+from kingbus_node.store.source_variables import encrypts_binlog
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
@@ -143,7 +145,13 @@ class Uploader:
         if not is_due:
             return False
         self._state = None  # mutated below; after a failure it is read from the archive again
+        was_encrypted = encrypts_binlog(state.metadata)
         obj, entries = self._gather(state, visible)
+        if not self._catalog.keys.newest and (was_encrypted or encrypts_binlog(state.metadata)):
+            raise KeysError(
+                "the source encrypts its binlog, and the archive has no key, so nothing is uploaded. Set "
+                "archive.encryption.key_file (docs/reference/archive.md#encryption)"
+            )
         name = object_name(self._catalog.parts[-1].name, obj.first)
         if self.newest is not None:
             obj = replace(obj, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)

@@ -13,6 +13,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, default_directory, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_data, printable, show, text
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Text
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
     It starts nothing, changes nothing and connects to nothing. With --config, run it as the node's user and with the
     node's KINGBUS_ variables. Warnings go to standard error and leave the exit code at 0; after an error it is 1.
     """
-    if path is None and not default_directory().is_dir():
+    if path is None and not is_dir(default_directory()):
         raise click.UsageError("Missing option '--config'. Or run `. cluster/env`, which names the cluster's directory")
     with needs_node_extra():
         from kingbus_node.cli.config_tables import parse_table, table_access

@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.units import UnitError, format_duration, parse_duration
 
 DIRECTORY: Final = "cluster"
@@ -112,7 +113,7 @@ def default_directory() -> Path:
 
 
 def _require_cluster(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
-    if path is None and not ctx.resilient_parsing and not default_directory().is_dir():
+    if path is None and not ctx.resilient_parsing and not is_dir(default_directory()):
         raise click.MissingParameter("Or run `. cluster/env`, which names the cluster's directory", ctx, param)
     return path
 

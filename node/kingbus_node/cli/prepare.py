@@ -111,6 +111,11 @@ ignore_replica_option: Final = click.option(
     is_flag=True,
     help="Turn GTIDs on (gtid_mode = ON). Without this option, the command does so only if failover needs them.",
 )
+@click.option(
+    "--encrypted-volumes",
+    is_flag=True,
+    help="State that the nodes' data directories are on encrypted volumes, as an encrypted binlog requires.",
+)
 @accept_difference_option
 @replica_option
 @ignore_replica_option

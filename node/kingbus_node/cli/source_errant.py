@@ -17,7 +17,7 @@ from kingbus_node.cli.options import FILE, defaults_file_option
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text, utc
 from kingbus_node.cli.status import saved_where
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import is_file, whole_file
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -57,7 +57,7 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
     with client.download_errant(file_id) as read:
         path = path or Path(f"errant-{file_id}.binlog")
         try:
-            with whole_file(path, replace=path.is_file() and _has_id(path, file_id)) as file:
+            with whole_file(path, replace=is_file(path) and _has_id(path, file_id)) as file:
                 file.writelines(_checked_chunks(read, file_id))
         except OSError as error:
             raise click.ClickException(f"cannot write {path}: {error.strerror}. Name another with --file") from error

@@ -30,9 +30,10 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.store.source_variables import encrypts_binlog
 from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import exists, is_file, whole_file
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
@@ -107,6 +108,7 @@ class ErrantFiles(Background):
         self._min_free = config.storage.min_free_bytes
         self._cluster = cluster
         self._archive = archive
+        self._has_archive_key = config.archive.encryption.key_file is not None
         super().__init__("errant-files", stop_timeout=0)
         cluster.serve_streams(_STREAM, self._serve)
 
@@ -141,7 +143,7 @@ class ErrantFiles(Background):
             cleanup.callback(path.unlink)
             file_id = errant_id(cleanup.enter_context(path.open("rb")))
             problems: list[Text] = []
-            if self._archive is not None:
+            if self._archive is not None and (self._has_archive_key or not encrypts_binlog(self._metadata())):
                 try:
                     self._archive.store_errant(file_id, path)
                 except StoreError as error:  # the source must not stay unprotected because the archive is down
@@ -199,7 +201,7 @@ class ErrantFiles(Background):
         """Delete this node's oldest files beyond `MAX_AGE` and `MAX_BYTES`, unless they await a decision."""
         awaited = {self._path(one.id) for one in self._metadata().saved_errant if one.awaits_decision}
         with contextlib.suppress(OSError):  # there is no directory yet, or another thread is pruning
-            files = [(path, path.stat()) for path in self._directory.iterdir() if path.is_file()]
+            files = [(path, path.stat()) for path in self._directory.iterdir() if is_file(path)]
             total = 0
             for path, stat in sorted(files, key=lambda file: -file[1].st_mtime):
                 if not path.name.startswith("."):  # a temporary file displaces none
@@ -263,7 +265,7 @@ class ErrantFiles(Background):
         connection.settimeout(_IO_TIMEOUT)
         with connection.makefile("rb") as request:
             match request.readline(_MAX_LINE).decode(errors="replace").split():
-                case ["fetch", file_id] if _ID.fullmatch(file_id) and self._path(file_id).exists():
+                case ["fetch", file_id] if _ID.fullmatch(file_id) and exists(self._path(file_id)):
                     for chunk in _chunks(self._path(file_id).open("rb")):
                         connection.sendall(chunk)
                 case ["store", file_id, size] if _ID.fullmatch(file_id) and size.isdecimal():

@@ -446,6 +446,7 @@ class IngestManager:
             all_marked=self._marks.all_marked,
             standby=self.standby,
             takes_over=takes_over,
+            has_encrypted_volume=lambda: self._config.storage.encrypted_volume,
         )
         probe = SourceProbe(settings, reader.tracker, self._log)
         recorder = UnloggedRecorder(self._log, probe, propose)

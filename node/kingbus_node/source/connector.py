@@ -166,6 +166,12 @@ class Connector:
             connection.set_timeout(timeout)
             variables = self._new_variables(connection, info)
             state = log.state
+            # A cluster that has binlogs goes on, because commits may wait for it. Its status is degraded.
+            if state.flavor is None and variables and variables.encrypts_binlog and not context.has_encrypted_volume():
+                raise Refused(
+                    f"{endpoint} encrypts its binlog, and the nodes would store it unencrypted. Put their data "
+                    "directories on encrypted volumes, and set storage.encrypted_volume: true"
+                )
             with refusing_bad_replies(connection):
                 info, changes = settle_semi_sync(
                     connection, info, settings, state.metadata, all_marked=self._all_marked(state.metadata)

@@ -67,6 +67,7 @@ class DumpContext:
     entry_bytes: int
     lend: Lender | None
     on_ack: Callable[[float], None]
+    has_encrypted_volume: Callable[[], bool] = lambda: False
     buffers: Buffers = field(default_factory=Buffers)
     # Set by other threads.
     interrupter: Interrupter = field(default_factory=Interrupter)

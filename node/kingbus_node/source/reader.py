@@ -73,6 +73,7 @@ class SourceReader:
         all_marked: Callable[[Metadata], bool] = lambda _metadata: False,
         standby: Standby | None = None,
         takes_over: bool = False,
+        has_encrypted_volume: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
@@ -86,6 +87,7 @@ class SourceReader:
         all_marked: returns whether every dump of this cluster on the source is marked (`other_replicas`).
         standby: keeps a session on which a dump can start without a login.
         takes_over: another reader, on any node, has just stopped. The first dump then starts on that session.
+        has_encrypted_volume: returns ``storage.encrypted_volume``, without which no log begins with encrypted binlogs.
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
 
         The owner must pass only commits of this reader's own leader term to `committed`. Another leader may have
@@ -95,7 +97,9 @@ class SourceReader:
         self._on_end = on_end
         self._first = 0 if switch is None else settings.endpoints.index(switch.endpoint)
         self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file, settings.failover.silence_timeout)
-        self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
+        self._context = DumpContext(
+            log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack, has_encrypted_volume
+        )
         self._stopped = self._context.interrupter.stopped
         self._connector = Connector(
             self._context, settings, replica, switch, check_members, all_marked, standby, takes_over=takes_over

@@ -2,12 +2,21 @@
 
 import codecs
 import contextlib
+import os
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from kingbus_node.util import text_files
+from kingbus_node.util.files import is_file
 from kingbus_node.util.memory_file import secret_file
+
+SYSTEM_BUNDLES: Final = (
+    Path("/etc/ssl/certs/ca-certificates.crt"),  # Debian, Ubuntu, Alpine, Arch
+    Path("/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"),  # Red Hat, Fedora
+    Path("/etc/ssl/ca-bundle.pem"),  # SUSE
+)
 
 
 def read_pem(path: Path) -> bytes:
@@ -30,11 +39,18 @@ def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | Non
 def client_context(ca: Path | None) -> ssl.SSLContext:
     """Return a client context that trusts only `ca`, which may be an intermediate, or else the system's authorities."""
     text = None if ca is None else _converted_ca(ca)
-    context = ssl.create_default_context(cafile=None if text else ca, cadata=text)
+    context = ssl.create_default_context(cafile=None if text else ca or _system_bundle(), cadata=text)
     # The strict checks refuse a CA without key usage, as `openssl req -x509` makes it, or without a key identifier, as
     # old EKS clusters have. curl and Kubernetes' clients accept both. The chain and the host name are still verified.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
+
+
+def _system_bundle() -> Path | None:
+    """Return the distribution's file of CAs, unless the environment names others. A Python from conda has its own."""
+    if os.environ.keys() & {"SSL_CERT_FILE", "SSL_CERT_DIR"}:
+        return None
+    return next(filter(is_file, SYSTEM_BUNDLES), None)
 
 
 def _converted_ca(path: Path) -> str | None:

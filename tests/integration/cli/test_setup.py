@@ -63,7 +63,7 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
     password = (first / "repl.password").read_text()
     assert re.search(rf"{password}|reads-the-source", output + script) is None
     with haproxy.running(shell.directory / "haproxy.cfg"):
-        replicate(replica, Upstream(3307, password=password, host=f"{shell.network}9"))
+        replicate(replica, Upstream(3307, password=password, host=f"{shell.network}9"), options=", SOURCE_SSL = 1")
         shell.source.sql("CREATE DATABASE w", "CREATE TABLE w.t (a INT PRIMARY KEY)", "INSERT INTO w.t VALUES (1)")
         wait_caught_up(shell.source, replica)
         lost = wait_until(lambda: reads_from(shell), 120, "the cluster to know where the replica is")

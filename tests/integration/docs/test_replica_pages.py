@@ -30,7 +30,7 @@ def test_replica_pages(pool: Pool) -> None:
         reader, db3 = shop.reader, shop.server("db3")
         files = ClusterFiles(shop.node.directory / "cluster")
         files.create({"node": {"data_dir": "data"}, "source": {"endpoints": ["db1"], "user": "kingbus"}})
-        files.add(Path(USERS), replicas_account()[USERS])
+        files.add(Path(USERS), replicas_account(require_tls=False)[USERS])
         files.write()
         reader.follow("docs/tasks/add-a-replica.md", RUN)
         assert ordered_items(db3) == ["tea", "coffee", "cocoa"]

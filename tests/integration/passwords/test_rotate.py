@@ -186,7 +186,8 @@ def test_passwords_change_without_a_failed_login(shell: Shell, pool):
 def follow_on_call_page(site: Site) -> None:
     """Begin without a read-only token, like a cluster that an earlier release has set up."""
     reader = site.reader
-    reader.type("sed -i /read_token_file/d cluster/kingbus.yaml\nkingbus config apply\nrm cluster/read-token")
+    reader.type("sed -i 's/, read_token_file: read-token//' cluster/kingbus.yaml")
+    reader.type("kingbus config apply\nrm cluster/read-token")
     assert "Restart" not in reader.follow(ON_CALL, "## 1. Get the token")
     assert "has the admin token" in site.refusal("kingbus passwords rotate read-token --password-file cluster/token")
     reader.follow(ON_CALL, "## 2. Hand it out")

@@ -121,7 +121,7 @@ def test_a_mariadb_source_that_compresses_all_events(pool: Pool, reads: Reads) -
 def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, reads: Reads) -> None:
     """The server needs a keyring component, so it runs from a directory with a manifest that loads one."""
     source = with_keyring(pool.new_server("mysql-9.7", {"binlog-encryption": "ON"})).start()
-    chain = Chain(pool, Workload(source).create(), pool.node(source))
+    chain = Chain(pool, Workload(source).create(), pool.node(source, {"storage": {"encrypted_volume": True}}))
     check(chain, reads, ENCRYPTED)
     name = source.binary_logs()[0]
     assert (source.data / name).read_bytes()[:4] == b"\xfdbin"
@@ -144,7 +144,7 @@ def test_a_mariadb_source_whose_binlog_is_encrypted_at_rest(
             "encrypt-binlog": "ON",
         },
     )
-    chain = Chain(pool, Workload(source).create(), pool.node(source))
+    chain = Chain(pool, Workload(source).create(), pool.node(source, {"storage": {"encrypted_volume": True}}))
     replica = chain.replica(release=release)
     chain.workload.everything()
     chain.node.kill()

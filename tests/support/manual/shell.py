@@ -66,7 +66,7 @@ class Shell:
     def status(self, node: int = 1) -> dict[str, object]:
         """Return the status from one node, or {} if the command fails."""
         command = ["kingbus", "status", "-o", "json", "--admin", f"{self._scheme}://{self.network}{node}:8080"]
-        done = run(*command, env=self._environment, check=False)
+        done = run(*command, env=self._environment, cwd=self.directory, check=False)
         return dict(json.loads(done.stdout)) if done.returncode == 0 else {}
 
     def executed(self) -> str:

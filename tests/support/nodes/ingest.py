@@ -67,6 +67,7 @@ class Ingest:
             check_members=lambda: None,
             heartbeat=1.0,
             entry_bytes=self.entry_bytes,
+            has_encrypted_volume=lambda: True,
         )
         node.add_commit_listener(reader.committed)
         reader.start()

@@ -82,7 +82,7 @@ def test_prints_effective_settings_and_users_and_writes_nothing(folder):
         "raft.listen 127.0.0.1:7401",
         f"source.password_file {folder}/password",
         "repl yes no REPLICATION SLAVE -",
-        "dba yes yes ALL app",
+        "dba yes yes REPLICATION CLIENT, REPLICATION SLAVE app",
     } <= set(lines)
     assert sorted(folder.rglob("*")) == before
 

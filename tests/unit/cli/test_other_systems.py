@@ -12,7 +12,16 @@ from support.paths import ROOT
 from kingbus_node.util.wakeup import Wakeup
 
 PACKAGE = ROOT / "node/kingbus_node"
-LINUX_CODE = ("cluster/", "serve/", "store/", "demo/", "util/children.py", "util/control.py", "util/keepalive.py")
+LINUX_CODE = (
+    "admin/local_user.py",
+    "cluster/",
+    "serve/",
+    "store/",
+    "demo/",
+    "util/children.py",
+    "util/control.py",
+    "util/keepalive.py",
+)
 WITH_FALLBACK = {"util/wakeup.py", "util/memory_file.py", "dbserver/client/framing.py", "jobs/copies/tool_output.py",
                  "jobs/cluster_files/spec_files.py", "failover/hosts.py"}  # fmt: skip
 CLIENT_PARTS = """

@@ -91,7 +91,7 @@ COMMANDS = {
     "binlogs-find": ("binlogs", "find", "--time", "2026-12-22T14:03Z"),
     "binlogs-find-json": ("binlogs", "find", "--gtid", "u:5", "-o", "json"),
     "binlogs-purge-dry-run": ("binlogs", "purge", "--to", "binlog.000002", "--dry-run"),
-    "binlogs-purge": ("binlogs", "purge", "--to", "binlog.000002"),
+    "binlogs-purge": ("binlogs", "purge", "--to", "binlog.000002", "--yes"),
     "gtid-executed": ("gtid", "executed"),
     "gtid-purged": ("gtid", "purged"),
 }
@@ -226,6 +226,12 @@ def test_interactive_purge_lists_stranded_replicas_and_prompts(
     assert result.exit_code == ("done" not in told)
     assert ["dry run" if "dry run" in call else "done" for call in orders.calls] == told
     assert DISCONNECTED.id in result.stderr
+
+
+def test_purge_without_a_terminal_strands_no_replica(url: str, orders: FakeCommands) -> None:
+    code, _, err = run(url, "binlogs", "purge", "--to", "binlog.000002")
+    assert (code, ["dry run" in call for call in orders.calls]) == (1, [True])
+    assert DISCONNECTED.id in err
 
 
 def test_adding_existing_members_changes_nothing(url: str, orders: FakeCommands) -> None:

@@ -9,7 +9,9 @@ from unit.admin.fakes import STATUS, FakeNode
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
+from kingbus_node.cluster.transport.certificates import create_certificates
 from kingbus_node.config.schema import AdminTls
+from kingbus_node.util import pem
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 
 
@@ -55,3 +57,11 @@ def test_ca_without_key_usage_is_accepted_and_still_verified(error_of, port, tmp
     assert error_of("127.0.0.1", port, tmp_path / "intermediate.crt") == ""
     assert "certificate" in error_of("127.0.0.1", port, tmp_path / "other.crt")
     assert "certificate" in error_of("localhost", port, tmp_path / "root.crt")
+
+
+def test_systems_cas_are_the_distributions_and_not_pythons_own(tmp_path, monkeypatch):
+    create_certificates(tmp_path, [])
+    monkeypatch.setattr(pem, "SYSTEM_BUNDLES", [tmp_path / "missing", tmp_path / "ca.crt"])
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    assert pem.client_context(None).get_ca_certs() == pem.client_context(tmp_path / "ca.crt").get_ca_certs() != []

@@ -10,7 +10,7 @@ import click
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.spinner import byte_progress
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import DIRECTORY_MODE, FILE_MODE, exists, whole_file
 
 _CHUNK: Final = 1 << 20
 
@@ -28,11 +28,11 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, *, ov
                 f"the node at {client.url} sent the unsafe file name {name!r}: export refused. Check that --admin "
                 "names one of your Kingbus nodes"
             )
-        if (target / name).exists() and not overwrite:
+        if exists(target / name) and not overwrite:
             raise click.ClickException(f"{target / name} already exists: give --overwrite to replace it")
     try:
-        target.mkdir(parents=True, exist_ok=True)
-        return _download(client, sizes, lambda name: whole_file(target / name, 0o666, temporary=f"{name}.part"))
+        target.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+        return _download(client, sizes, lambda name: whole_file(target / name, FILE_MODE, temporary=f"{name}.part"))
     except OSError as error:
         raise click.ClickException(f"cannot write to {target}: {error}") from error
 

@@ -25,6 +25,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import interruptible
 
@@ -154,7 +155,7 @@ def _tell_hints(printed: _Printed, columns: Sequence[str]) -> None:
 
 def _check_archive_option(option: str) -> None:
     """Raise UsageError if the `option` that chooses the archive lacks its settings, or comes with --admin."""
-    if option != "--config" and not default_directory().is_dir():
+    if option != "--config" and not is_dir(default_directory()):
         raise click.UsageError(
             f"{option} requires --config. Or run `. cluster/env`, which names the cluster's directory"
         )

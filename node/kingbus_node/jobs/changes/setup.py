@@ -37,6 +37,7 @@ from kingbus_node.jobs.cluster_files.zones import add_to_zones, placement_warnin
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -84,7 +85,7 @@ class SetupResult:
 
 def is_prepared(directory: Path) -> bool:
     """Return whether a directory has the files of ``source prepare``, and no hosts yet."""
-    return not known_hosts(directory) and (directory / CONFIGURATION).exists()
+    return not known_hosts(directory) and exists(directory / CONFIGURATION)
 
 
 def set_up_cluster(request: SetupRequest) -> SetupResult:
@@ -132,7 +133,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         added=is_adding,
         script=str(scripts.script.absolute()),
         environment=str(scripts.environment),
-        first_script=str(directory / INSTALL_SCRIPT) if (directory / INSTALL_SCRIPT).exists() else None,
+        first_script=str(directory / INSTALL_SCRIPT) if exists(directory / INSTALL_SCRIPT) else None,
         replicas_password_file=str(files.home / REPLICAS_PASSWORD),
         trial=scripts.trial() if len(local) == len(hosts) > 1 else None,
         notes=notes,
@@ -198,7 +199,9 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
             grant = f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {user}"
             raise SetupError(Message(error), advice=f"Run on the source: {grant}") from error
     source = {"endpoints": [str(endpoint)], "user": user, "password_file": SOURCE_PASSWORD, "server_id": reading}
-    written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account()}
+    if info.tls:
+        source["tls"] = {"mode": "required"}
+    written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account(require_tls=bool(info.tls))}
     # MariaDB and MySQL 5.7 have no such key.
     if key:
         source["public_key_file"] = PUBLIC_KEYS

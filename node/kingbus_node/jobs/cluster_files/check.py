@@ -33,6 +33,7 @@ from kingbus_node.serve.passthrough.route import reserved_user_message, reserved
 from kingbus_node.serve.sql.privileges import ALL
 from kingbus_node.util import pem
 from kingbus_node.util.certificates import earliest_expiry
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.util.tokens import TokenError, TokenFile, read_only_tokens
@@ -67,7 +68,7 @@ def check_node_file(
     config = load(path, environment, warn=warn)
     findings = check_files(config)
     # Scheduled backups are on while this option file exists.
-    if (login := path.parent / layout.BACKUP_LOGIN).exists():
+    if exists(login := path.parent / layout.BACKUP_LOGIN):
         with findings.checking(OperationError):
             Login.read(login)
         if config.archive.url is None:

@@ -26,7 +26,7 @@ from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.merge import Merge
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.store.durable import fsync_directory
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import exists, is_dir, is_file, whole_file
 from kingbus_node.util.pem import read_pem
 from kingbus_node.util.problems import Problem
 from kingbus_node.util.text_files import decode_text
@@ -63,10 +63,11 @@ def read_configuration(home: Path) -> tuple[Document, Config]:
     return document, config
 
 
-def replicas_account() -> dict[str, bytes]:
+def replicas_account(*, require_tls: bool) -> dict[str, bytes]:
     """Return the files of a new account with which replicas log in to the nodes."""
     allowed = "REPLICATION SLAVE, REPLICATION CLIENT"
-    user = f"- {{user: {REPLICAS_USER}, password_file: {REPLICAS_PASSWORD}, privileges: [{allowed}]}}\n"
+    tls = ", require_tls: true" if require_tls else ""
+    user = f"- {{user: {REPLICAS_USER}, password_file: {REPLICAS_PASSWORD}, privileges: [{allowed}]{tls}}}\n"
     return {REPLICAS_PASSWORD: secrets.token_urlsafe(18).encode(), USERS: user.encode()}
 
 
@@ -85,7 +86,7 @@ def read_certificates(path: Path) -> bytes:
 
 def create_private_directory(directory: Path) -> None:
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not (ignore := directory / ".gitignore").exists():
+    if not exists(ignore := directory / ".gitignore"):
         ignore.write_text("*\n")  # keeps the secrets out of a surrounding Git repository
 
 
@@ -101,7 +102,7 @@ def write_private(path: Path, content: bytes, mode: int = 0o600) -> None:
 def locked(directory: Path) -> Iterator[None]:
     """Keep other commands from changing a cluster's directory, if it exists. Re-entrant. Raises OperationError."""
     path = directory.resolve()
-    if path in _LOCKED or not path.is_dir():  # this process has the lock already, or there is nothing to lock yet
+    if path in _LOCKED or not is_dir(path):  # this process has the lock already, or there is nothing to lock yet
         yield
         return
     descriptor = os.open(path, os.O_RDONLY)
@@ -155,7 +156,7 @@ class ClusterFiles:
             self._documents[directory] = layout.nest(shared)
             for host in self.hosts:
                 self._documents[directory / host] = layout.nest(merge.settings.of(host, shared))
-        elif (directory / CONFIGURATION).exists():  # a single node's files, before ``kingbus setup``
+        elif exists(directory / CONFIGURATION):  # a single node's files, before ``kingbus setup``
             self._documents[directory] = read_configuration(directory)[0]
         self._stored = copy.deepcopy(self._documents)
         self.home = directory
@@ -247,7 +248,7 @@ class ClusterFiles:
 
     def recall(self, name: str) -> bytes | None:
         """Return what a job has stored with `remember`, or None."""
-        return path.read_bytes() if (path := self.directory / name).exists() else None
+        return path.read_bytes() if exists(path := self.directory / name) else None
 
     def remember(self, name: str, content: bytes | None) -> None:
         """Store a job's progress at once, for a later run. None deletes it. The nodes do not get it."""
@@ -345,7 +346,7 @@ class ClusterFiles:
         if self._merge is not None and file.is_relative_to(self.directory):
             return self._merge.content(layout.NO_HOST, str(file.relative_to(self.directory)))
         # There are no hosts, or the configuration names a file outside the directory.
-        return file.read_bytes() if file.is_file() else None
+        return file.read_bytes() if is_file(file) else None
 
     # One host's view, with the changes so far
 

@@ -31,6 +31,7 @@ from kingbus_node.jobs.cluster_files.spec_standby import standby_section
 from kingbus_node.jobs.cluster_files.spec_users import entry_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.files import exists
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.text_files import decode_password
 
@@ -47,7 +48,7 @@ ReadSecret = Callable[[str], Mapping[str, bytes]]
 
 
 def has_manifests(directory: Path) -> bool:
-    return (directory / MANIFESTS / _CLUSTER).exists()
+    return exists(directory / MANIFESTS / _CLUSTER)
 
 
 def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, admin: NodeAccount | None) -> None:
@@ -57,9 +58,9 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
     # `name` is None without --kubernetes, when the manifests exist. `admin` is given only to set failover up.
     path = files.directory / MANIFESTS / _CLUSTER
     settings = files.config.source
-    old = read_document(path) if path.exists() else None
+    old = read_document(path) if exists(path) else None
     try:
-        cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
+        cluster = copy.deepcopy(old) if exists(path) else _new_cluster(str(name), files)
         if not isinstance(cluster, dict) or name not in (None, cluster["metadata"]["name"]):
             raise TypeError  # the file is no mapping, or is for a BinlogCluster with another name
         secrets = _update_cluster(cluster, files, settings, reader, admin)
@@ -72,7 +73,7 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
         files.changes[path] = to_yaml(cluster)
     path = path.with_name(_SECRETS)
     text = _secrets_text(_with_revised(secrets, files.directory))
-    if not path.exists() or path.read_bytes() != text:
+    if not exists(path) or path.read_bytes() != text:
         files.changes[path] = text
 
 
@@ -143,14 +144,16 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
             source["tls"]["secretRef"] = _ca_reference(name)
     if settings.get_public_key:
         source["getPublicKey"] = True
+    user: Document = {"name": REPLICAS_USER, **({"requireTls": True} if settings.tls.is_required else {})}
+    storage: Document = {"size": "50Gi", **({"encryptedVolume": True} if files.config.storage.encrypted_volume else {})}
     return {
         "apiVersion": "kingbus.io/v1alpha1",
         "kind": "BinlogCluster",
         "metadata": {"name": name},
         "spec": {
             "source": source,
-            "access": {"usersSecretRef": {"name": f"{name}-replicas"}, "users": [{"name": REPLICAS_USER}]},
-            "storage": {"size": "50Gi"},
+            "access": {"usersSecretRef": {"name": f"{name}-replicas"}, "users": [user]},
+            "storage": storage,
             "bootstrap": {"continueArchive": True},
         },
     }
@@ -492,7 +495,7 @@ def _read_secrets(directory: Path) -> dict[str, Document]:
     """Return the Secrets in a directory's manifests, by name. Raises ConfigError."""
     path = directory / MANIFESTS / _SECRETS
     try:
-        found = yaml.safe_load_all(path.read_bytes()) if path.exists() else ()
+        found = yaml.safe_load_all(path.read_bytes()) if exists(path) else ()
         return {secret["metadata"]["name"]: secret for secret in found if secret}
     except yaml.YAMLError, KeyError, TypeError:  # the error would quote a password
         raise ConfigError(str(path), ["expected Secrets. Correct the file, or delete it"]) from None

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kingbus_node.config.loader import leaves
 from kingbus_node.config.schema import Config
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.text_files import decode_text
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
@@ -144,8 +145,8 @@ def list_files(home: Path, skipped: Collection[str]) -> set[str]:
     The temporary files of an interrupted write are left out.
     """
     tops = (path for path in home.glob("*") if path.name not in skipped)
-    paths = (path for top in tops for path in (top, *(top.rglob("*") if top.is_dir() else ())))
-    return {str(path.relative_to(home)) for path in paths if not path.is_dir() and path.suffix != ".tmp"}
+    paths = (path for top in tops for path in (top, *(top.rglob("*") if is_dir(top) else ())))
+    return {str(path.relative_to(home)) for path in paths if not is_dir(path) and path.suffix != ".tmp"}
 
 
 def is_link_to(link: Path, target: Path) -> bool:

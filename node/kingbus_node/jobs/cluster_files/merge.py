@@ -27,6 +27,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.layout import RECORD
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml
+from kingbus_node.util.files import exists, is_file
 from kingbus_node.util.text_files import read_text
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
@@ -178,7 +179,7 @@ class Merge:
         written = {host: self._read_host(host) for host in hosts}
         self._extending = {host for host in hosts if EXTENDS in written[host]}
         # Without the shared configuration, only the hosts' directories are left.
-        self._records = {host: _read_record(self._directory / host) if configuration.exists() else {} for host in hosts}
+        self._records = {host: _read_record(self._directory / host) if exists(configuration) else {} for host in hosts}
         # In the first merge of a directory, the hosts' whole copies count, and the shared file may be broken.
         self._is_first = not self._extending and not any(self._records.values())
         try:
@@ -310,7 +311,7 @@ class Merge:
         kept = self._directory / REPLACED / time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         deleted = self.files.taken.keys() - self.files.shared.keys()
         names = {*self.files.lost, *deleted}
-        is_unreadable = not self._stored and (self._directory / self._name).exists()
+        is_unreadable = not self._stored and exists(self._directory / self._name)
         if self.settings.lost or is_unreadable:
             names.add(self._name)
         return ((self._directory / name, kept / name) for name in sorted(names))
@@ -361,12 +362,12 @@ def _digest(values: Mapping[str, object], item: str) -> str:
 
 
 def _read(path: Path) -> bytes | None:
-    return path.read_bytes() if path.is_file() else None
+    return path.read_bytes() if is_file(path) else None
 
 
 def _read_any(home: Path, top: Path, name: str) -> bytes | None:
     """Read a host's file from its directory `home`, or if it has none, the shared one from `top`."""
-    return _read(home / name if (home / name).exists() else top / name)
+    return _read(home / name if exists(home / name) else top / name)
 
 
 def _settings(document: object) -> layout.Settings:

@@ -12,6 +12,7 @@ from kingbus_node.jobs.cluster_files.kubernetes import TOKEN, USERS_DIRECTORY
 from kingbus_node.jobs.cluster_files.spec_read_token import SpecReadToken
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, revision_of
 from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
+from kingbus_node.util.files import exists
 from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN
@@ -230,7 +231,7 @@ class SpecFiles(ClusterFiles):
         wanted = {self._users: keys}
         for name, (secret, key) in self._keys.items():
             values = wanted.setdefault(secret, self._secrets.values(secret))
-            if (path := self.directory / name).exists():
+            if exists(path := self.directory / name):
                 values[key] = path.read_bytes()
             elif is_companion(name):  # a file of a password's rotation, which is deleted when that ends
                 values.pop(key, None)

@@ -11,6 +11,7 @@ from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.cluster_files.kubectl import KubectlError
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Problem
 from kingbus_node.util.read_token import READ_TOKEN, read_token_secret
 from kingbus_node.util.rotating import companions
@@ -46,7 +47,7 @@ class SpecReadToken:
 
     def store(self, directory: Path) -> None:
         """Give the Secret the token's files in `directory`."""
-        values = {key: (directory / key).read_bytes() for key in _KEYS if (directory / key).exists()}
+        values = {key: (directory / key).read_bytes() for key in _KEYS if exists(directory / key)}
         if values != self.values:
             self._secrets.store_keys(self._admin_secret, {key: values.get(key) for key in _KEYS})
             self.values = values

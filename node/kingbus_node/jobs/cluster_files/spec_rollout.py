@@ -32,6 +32,7 @@ from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
 from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
@@ -99,7 +100,7 @@ class SpecRollout:
                 # Keep the scripts that a job has written to turn failover off again. They have the settings that a
                 # server had before, so an existing one, which has older values, is not replaced.
                 for script in files.directory.glob("*.sql"):
-                    if not (directory / script.name).exists():
+                    if not exists(directory / script.name):
                         create_private_directory(directory)
                         write_private(directory / script.name, script.read_bytes())
 

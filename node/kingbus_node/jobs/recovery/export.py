@@ -23,7 +23,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
-from kingbus_node.util.files import whole_file
+from kingbus_node.util.files import exists, is_dir, whole_file
 from kingbus_node.util.gtid_text import normalize_gtids
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
@@ -64,8 +64,8 @@ def export_transactions(context: JobContext, request: ExportRequest) -> ExportRe
     wanted = _checked(gtids, status.gtid)
     if not isinstance(target, Path):
         return ExportResult(None, gtids, _download(context.client, wanted, target))
-    path = target / _DEFAULT_NAME if target.is_dir() else target
-    if path.exists() and not request.overwrite:
+    path = target / _DEFAULT_NAME if is_dir(target) else target
+    if exists(path) and not request.overwrite:
         raise OperationError(f"{path} already exists", Reason.FILE, advice="give --overwrite to replace it")
     try:
         with whole_file(path, temporary=f"{path.name}.part") as out:

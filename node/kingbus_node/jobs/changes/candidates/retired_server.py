@@ -16,6 +16,7 @@ from kingbus_node.jobs.changes.prepare import failover_off
 from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.files import exists
 
 
 def remove_server(section: Document, server: Address, source: Address) -> None:
@@ -105,7 +106,7 @@ def describe_leftovers(
             f"SET sql_log_bin = 0; {'; '.join(statements)};"
         )
     # ``source prepare`` saves this script before failover changes the settings, and ``failover off`` deletes it.
-    if (script := directory / failover_off.file_name(server)).exists():
+    if exists(script := directory / failover_off.file_name(server)):
         yield f"{server} keeps its settings for failover. {script} restores the earlier ones, and lifts any fence."
         # MariaDB has failover's settings in my.cnf, which the script cannot edit.
         if session is not None and not session.dialect.has_set_persist:

@@ -30,6 +30,7 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
@@ -189,7 +190,7 @@ class _TurningOff:
 
     def _has_leftovers(self, source: DbaSession) -> bool:
         """Return whether failover has left settings on the source, as when it was turned off by an edit."""
-        has_script = (self._context.cluster.path / failover_off.file_name(self._source)).exists()
+        has_script = exists(self._context.cluster.path / failover_off.file_name(self._source))
         return has_script or set(_FENCE) <= read_persisted(source).keys()
 
     def _stop_managing(self, others: Sequence[Address]) -> bool:
@@ -273,7 +274,7 @@ class _TurningOff:
         Without a script, only semi-sync is turned off.
         """
         script = self._context.cluster.path / failover_off.file_name(session.address)
-        if script.exists():
+        if exists(script):
             self._observer.step(f"Give {session.address} the settings that {script} has saved")
             session.run(*failover_off.read_statements(script), *last)
             session.perform(script.unlink, lambda: None)  # so that `prepare` saves the settings again

@@ -13,6 +13,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document
 from kingbus_node.serve.users import UsersError, load_users
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message, Problem
 from kingbus_node.util.read_token import READ_TOKEN
 from kingbus_node.util.text_files import decode_password, decode_text
@@ -130,7 +131,7 @@ def _uses(files: ClusterFiles) -> Iterator[_Use]:
 
 def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[_Use]:
     """Yield the uses by the users, and by their accounts on the source. `path` is their list, or a directory."""
-    is_directory = files.shown(path).is_dir()
+    is_directory = is_dir(files.shown(path))
     listing = path / USERS if is_directory else path
     entries = _read_entries(files, listing)
     if is_directory:  # there, a file that is named after a user has its password, and needs no entry

@@ -2,6 +2,7 @@
 OperationError, ConfigError and OSError.
 """
 
+import secrets
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,9 +35,11 @@ from kingbus_node.jobs.cluster_files.files import (
 from kingbus_node.jobs.cluster_files.layout import TRIAL_SETTINGS
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists
 
 USER: Final = "kingbus"
 ADMIN_USER: Final = "kingbus_admin"
+_TOKEN: Final = "token"
 _ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
 
 
@@ -112,6 +115,7 @@ def plan_configuration(
     else:
         has_nodes = False
         files.create(_new_configuration(request, server, taken))
+        files.add(Path(_TOKEN), secrets.token_urlsafe(24).encode())
     settings = files.config.source
     if not request.only_candidates and request.source not in settings.servers:
         raise OperationError(
@@ -139,7 +143,6 @@ def plan_configuration(
             source["failover"]["accept_differences"] = [*accepted, *dict.fromkeys(added)]
 
     files.change_source(edit)
-    _add_first_user(files)
     return isinstance(failover, _FirstFailoverEdit) and not has_nodes
 
 
@@ -157,6 +160,7 @@ def _new_configuration(request: PrepareRequest, server: ServerPlan, taken: Colle
     return {
         "node": {"name": TRIAL_SETTINGS["node.name"], "data_dir": TRIAL_SETTINGS["node.data_dir"]},
         "serve": {"listen": TRIAL_SETTINGS["serve.listen"], "server_id": serving_id},
+        "admin": {"token_file": _TOKEN},
         "source": source,
     }
 
@@ -208,17 +212,23 @@ def _default_rejoin(request: PrepareRequest, source: ServerPlan, *, has_nodes: b
     return "clean" if missing_to_grant(source.session, rewind_privileges(source.dialect)) else "rewind"
 
 
-def _add_first_user(files: ClusterFiles) -> None:
+def add_first_user(files: ClusterFiles) -> None:
     """Add the user with which replicas log in, if the configuration names the default list, and that is missing."""
     default_list = files.home / USERS
-    if files.shown(files.config.serve.users_file) == default_list and not default_list.exists():
-        for name, content in replicas_account().items():
+    if files.shown(files.config.serve.users_file) == default_list and not exists(default_list):
+        for name, content in replicas_account(require_tls=files.config.source.tls.is_required).items():
             files.add(Path(name), content)
 
 
-def plan_tls(files: ClusterFiles, session: DbaSession, *, is_new: bool) -> None:
-    """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
+def plan_tls(files: ClusterFiles, sessions: Sequence[DbaSession], *, is_new: bool) -> None:
+    """Make a new cluster as strict about TLS as the DBA's login, and require TLS if all its servers offer that.
+
+    The DBA's client certificate is not the nodes'.
+    """
+    session = sessions[0]
     tls = session.login.tls
+    if is_new and not tls.is_required and all(one.connection.tls for one in sessions):
+        tls = SourceTls(mode="required")
     modes = get_args(TlsMode)
     # The modes are ordered by strictness, so the nodes are already at least as strict.
     if modes.index(tls.mode) <= modes.index(files.config.source.tls.mode):
@@ -285,7 +295,7 @@ def name_accounts(
 
 def _admin_name(files: ClusterFiles, user_file: Path, request: PrepareRequest) -> str:
     """Return the name of the account that manages servers: that in its file, or else the requested or default one."""
-    if not user_file.exists():  # as when this run turns failover on, and has yet to write the file
+    if not exists(user_file):  # as when this run turns failover on, and has yet to write the file
         return request.admin_user or ADMIN_USER
     user = text_files.read_text(user_file).strip()
     if not user or "\n" in user:
@@ -315,7 +325,7 @@ def _account(
         raise OperationError(
             f"{files.home / CONFIGURATION} names no password file for {user}", Reason.CONFIGURATION, advice="Add one"
         )
-    is_new = not file.exists()
+    is_new = not exists(file)
     password = generate_password(server.variables for server in servers) if is_new else read_password(file)
     files.add(file, password)
     rewinds = manages and files.config.source.failover.rejoin == "rewind"

@@ -29,6 +29,7 @@ from kingbus_node.jobs.changes.prepare import (
 )
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.console import console_lines, row_format_advice
+from kingbus_node.jobs.changes.prepare.encryption import plan_encryption
 from kingbus_node.jobs.changes.prepare.failover_advice import account_warnings
 from kingbus_node.jobs.changes.prepare.gtid_mode import GtidChange
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
@@ -47,6 +48,7 @@ from kingbus_node.jobs.copies.plugin_settings import restore_settings
 from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
 from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import mention
 
@@ -224,7 +226,9 @@ class Preparation(ABC):
         )
         if not knows_rejoin:
             self._warn_of_earlier_nodes(had_failover=had_failover)
-        configuration.plan_tls(files, self._first.session, is_new=is_new)
+        configuration.plan_tls(files, [server.session for server in self._servers], is_new=is_new)
+        configuration.add_first_user(files)
+        plan_encryption(files, self._first.session, is_new=is_new, has_encrypted_volumes=request.encrypted_volumes)
         reader, admin = configuration.name_accounts(files, request, self._servers)
         self._refuse_unsuitable(failover=admin is not None)
         self._refuse_unrelated(listed)
@@ -362,7 +366,7 @@ class Preparation(ABC):
         for server in self._servers:
             path = self._files.directory / failover_off.file_name(server.address)
             with naming(server.address):
-                if not path.exists() and not server.is_managed(admin.user):
+                if not exists(path) and not server.is_managed(admin.user):
                     self._files.changes[path] = failover_off.script(server)
 
     def _plan_same_behaviour(self, empty: Sequence[ServerPlan]) -> None:

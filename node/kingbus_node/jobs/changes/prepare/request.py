@@ -20,6 +20,7 @@ class PrepareRequest:
     admin_user: str | None = None
     kubernetes: str | None = None  # the name of a BinlogCluster
     gtids: bool = False  # turn them on even if no failover needs them
+    encrypted_volumes: bool = False  # the user's word about the nodes' disks
     members: Sequence[Address] = ()  # servers that another system may promote
     replicas: Sequence[Address] = ()  # further servers that turn GTIDs on with the source
     ignored_replicas: Sequence[str] = ()  # the IDs of readers that need not

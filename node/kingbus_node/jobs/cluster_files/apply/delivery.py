@@ -19,6 +19,7 @@ from kingbus_node.jobs.cluster_files.apply.machine import Inspection, InstalledF
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.jobs.cluster_files.layout import settings_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
+from kingbus_node.util.files import is_file
 
 _HEADER: Final = b"# Installed by `kingbus config apply`. Make changes in the cluster's directory, not here.\n"
 _IDENTITY: Final = {"token", f"{layout.PEER}/{KEY}"}
@@ -95,7 +96,7 @@ class Delivery:
     def _modified(self, name: str, content: bytes) -> float:
         """Return when the host's directory got this content: now, if it is still to be written there."""
         path = self._home / name
-        is_stored = path.is_file() and digest(name, path.read_bytes()) == digest(name, content)
+        is_stored = is_file(path) and digest(name, path.read_bytes()) == digest(name, content)
         return path.stat().st_mtime if is_stored else time.time()
 
     def _refuse_foreign_keys(self) -> None:

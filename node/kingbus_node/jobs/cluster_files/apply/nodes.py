@@ -17,6 +17,7 @@ from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, p
 from kingbus_node.jobs.cluster_files.layout import NO_HOST
 from kingbus_node.source.settings import describe_dropped_source, drops_source
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_file
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import shell_words, suggest
 
@@ -70,7 +71,7 @@ class DirectoryNode:
         if path is None:
             return None
         file = self.files.file_of(self.host, path)
-        return file if file.is_file() else None
+        return file if is_file(file) else None
 
     def ask_status(self) -> Status:
         """Return the node's own status, and prefer the URL that gave it. Raises AdminError."""

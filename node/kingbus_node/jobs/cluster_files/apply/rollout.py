@@ -34,6 +34,7 @@ from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, Clus
 from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
 from kingbus_node.jobs.cluster_files.setup.hosts import add_backup_units, is_this_machine
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.suggestions import shell_words, suggest
@@ -187,7 +188,7 @@ class Rollout:
             return None
         # A node does not say which file it reads if it is down or of an old release. If its data is in this directory,
         # it has been tried from here, and only --start installs it on its host.
-        if node.reads is None and not self._options.start and (node.configuration.parent / layout.TRIAL_DATA).is_dir():
+        if node.reads is None and not self._options.start and is_dir(node.configuration.parent / layout.TRIAL_DATA):
             return None
         is_local = len(files.hosts) == 1 and is_this_machine(node.host)
         return Delivery(files, node.host, Machine(node.host, is_local=is_local))

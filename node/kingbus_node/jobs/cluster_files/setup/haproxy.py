@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus_node.jobs.cluster_files.files import HAPROXY, ClusterFiles, write_private
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists
 
 _TEMPLATE: Final = """\
 @FORMAT@#
@@ -246,7 +247,7 @@ def _write(path: Path, servers: Sequence[Address], nodes: Sequence[Address], *, 
     """Create or update the file, and return a note if that changed it."""
     text = configuration(servers, nodes, tls=tls)
     note = f"{path} lets HAProxy route applications to the source."
-    if path.exists():
+    if exists(path):
         if updated := update(path.read_bytes().decode(errors="surrogateescape"), servers, nodes):
             text = updated
             note = f"{path} has changed. If you use HAProxy, install that file and reload it."
@@ -254,7 +255,7 @@ def _write(path: Path, servers: Sequence[Address], nodes: Sequence[Address], *, 
             note = f"{path} is left as it is, because Kingbus cannot find its lists there. Compare it with {path}.new."
             path = path.with_name(f"{HAPROXY}.new")
     content = text.encode(errors="surrogateescape")
-    if path.exists() and path.read_bytes() == content:
+    if exists(path) and path.read_bytes() == content:
         return None
     write_private(path.resolve(), content, 0o644)
     return note

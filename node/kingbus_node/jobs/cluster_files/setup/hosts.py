@@ -32,6 +32,7 @@ from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 from kingbus_node.util.problems import ProblemError
 from kingbus_node.util.read_token import READ_TOKEN
+from kingbus_node.util.suggestions import shell_words
 
 
 class SetupError(ProblemError):
@@ -138,7 +139,7 @@ def check_servers_ports(hosts: Sequence[str], shared: SharedSettings) -> None:
             if server.port == shared.port and (host := nodes.get(_address(server.host))):
                 raise SetupError(
                     f"the node on {host} would use the port of the database server {server}",
-                    advice=f"Give the nodes another port, as with --port {server.port + 1}",
+                    advice=f"Give the nodes another port, as with --port {shell_words(server.port + 1)}",
                 )
 
 

@@ -10,6 +10,7 @@ from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.files import exists, is_file
 
 INSTALL_SCRIPT: Final = "install.sh"
 _UPDATE_SCRIPT: Final = "update.sh"
@@ -47,7 +48,7 @@ def write_environment(files: ClusterFiles) -> None:
     ca = top / first / layout.PEER / CA_CERTIFICATE
     common = top / layout.CERTIFICATES / CA_CERTIFICATE
     # Prefer the cluster's own copy of the CA, unless the host's certificates come from another CA.
-    if ca.is_file() and common.is_file() and ca.read_bytes() == common.read_bytes():
+    if is_file(ca) and is_file(common) and ca.read_bytes() == common.read_bytes():
         ca = common  # it stays when that host is removed
     variables = {
         "KINGBUS_ADMIN": ",".join(_url(files, host) for host in files.hosts),
@@ -58,7 +59,7 @@ def write_environment(files: ClusterFiles) -> None:
         "KINGBUS_CLUSTER_DIR": top,
     }
     path = top / _ENVIRONMENT
-    old = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
+    old = path.read_text(encoding="utf-8").splitlines() if exists(path) else []
     lines = [f"export {name}={shlex.quote(str(value))}" for name, value in variables.items()]
     lines += (line for line in old if line.removeprefix("export ").partition("=")[0] not in variables)
     if lines != old:

@@ -28,6 +28,7 @@ from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.access import AccessMode, read_access
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.encryption import find_encrypted
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
@@ -253,6 +254,12 @@ def _check_server(
         elif kind is BackupKind.DUMP:  # first, so that one refusal names all that is missing
             check_privileges(
                 read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
+            )
+        if not catalog.keys.newest and (encrypted := find_encrypted(connection)):
+            raise OperationError(
+                f"{address} encrypts {encrypted}, and the archive has no key, so the backup would be readable",
+                Reason.BACKUP,
+                advice="Set archive.encryption.key_file (docs/reference/archive.md#encryption)",
             )
         check_copyable(connection, address, by_position=by_position)
         refuse_if_skipped(connection, address, end)
