@@ -108,7 +108,10 @@ def test_library_reads_over_tls(reader: str, release: str, chains: Chains, tmp_p
 def test_library_reads_same_from_node_as_from_source(
     reader: str, release: str, kind: str, pool: Pool, tmp_path: Path, works: Works, limits: Limit
 ) -> None:
-    """If a library cannot read a kind of event at all, it must fail with the same error on both."""
+    """If a library cannot read a kind of event at all, it must fail with the same error on both.
+
+    Compressed events are the exception, because the node unpacks them.
+    """
     source = pool.server(release, {"binlog-row-metadata": "FULL"})
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     chain.workload.kinds()[kind]()
@@ -130,9 +133,11 @@ def test_library_reads_same_from_node_as_from_source(
                 outcomes.append("none: it skips them silently")
             else:
                 outcomes.append("")
-    assert re.sub(r"\d+", "N", outcomes[0]) == re.sub(r"\d+", "N", outcomes[1])
-    if len(read) == 2:
-        assert read[0] == read[1]
+    if kind.startswith("compressed"):
+        assert outcomes[1] == ""
+    else:
+        assert re.sub(r"\d+", "N", outcomes[0]) == re.sub(r"\d+", "N", outcomes[1])
+        assert len(read) < 2 or read[0] == read[1]
     what = {
         "compressed": "compressed transactions",
         "tagged": "GTIDs with tags",

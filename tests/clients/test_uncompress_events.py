@@ -1,4 +1,4 @@
-"""python-mysql-replication, which cannot read compressed events, gets every row as a user with `uncompress_events`."""
+"""python-mysql-replication, which cannot read compressed events, gets every row, because the node unpacks them."""
 
 from contextlib import closing
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ from clients.filtered_shop import FILTER, FilteredShop, compress
 from clients.programs import python_mysql_replication
 from clients.recipes import set_user
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
@@ -67,8 +67,8 @@ class CompressedLog:
             release, {"binlog-row-metadata": "FULL", "loose-log-bin-compress-min-len": 10}
         )
         self.node = pool.node(source, ONE_WORKER)
-        for user, settings in USERS.items():
-            set_user(self.node, {"user": user, "password_file": "password", "uncompress_events": True, **settings})
+        for user, settings in {**USERS, "copier": {"keep_table_ids": True}}.items():
+            set_user(self.node, {"user": user, "password_file": "password", **settings})
         shop = FilteredShop(source)
         source.sql("TRUNCATE shop.orders", "TRUNCATE shop.card_numbers", "FLUSH BINARY LOGS")
         self.file = source.binary_logs()[-1]
@@ -103,8 +103,8 @@ def log(request, module_pool):
 
 
 @pytest.mark.parametrize("by", ["position", "gtid"])
-def test_control_library_sees_no_rows_without_uncompress_events(log, by):
-    steps = read(log.node.port, REPLICATION_USER, **log.starts[by])
+def test_control_library_sees_no_rows_in_the_sources_own_bytes(log, by):
+    steps = read(log.node.port, "copier", **log.starts[by])
     assert steps[-1].position == log.source.sql("SHOW BINARY LOGS")[-1][1]
     assert rows_of(steps) == []
 
@@ -121,7 +121,7 @@ def test_library_gets_every_row_of_compressing_source(log, user, by, works):
     rows = rows_of(read(log.node.port, user, **log.starts[by]))
     assert {(table, key): item for table, key, item in rows} == expected
     assert len(rows) == len(set(rows))
-    works(str(python_mysql_replication()), "a compressing source, with `uncompress_events`", name_of(log.source))
+    works(str(python_mysql_replication()), "a compressing source", name_of(log.source))
 
 
 @pytest.mark.parametrize("by", ["position", "gtid"])

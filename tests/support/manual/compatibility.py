@@ -46,7 +46,8 @@ Alibaba canal is the Java CDC tool. go-mysql's canal package is a separate Go li
 
 ## Client limitations
 
-These occur when the client reads directly from the source, too.
+These occur when the client reads directly from the source, too. A node [unpacks](filters.md#compressed-events)
+compressed events for such clients.
 
 | client | cannot read | source | the client's error |
 |---|---|---|---|
