@@ -74,7 +74,7 @@ def test_dump_streams_new_events_and_reports_progress(node: Node) -> None:
     replica = node.dump()
     wait_until(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], TIMEOUT, "a report", interval=0.01)
     (report,) = node.replicas()
-    assert (report.uuid, report.server_id, report.user, report.host) == (REPLICA, 2, "repl", "127.0.0.1")
+    assert (report.uuid, report.server_id, report.user, report.host) == (REPLICA, 2, "copier", "127.0.0.1")
     assert (report.registered, report.report_host, report.report_port) == (True, "my-own", 12345)
     before = report.position
     node.grow()
