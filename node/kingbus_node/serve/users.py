@@ -204,8 +204,8 @@ def filter_warnings(accounts: Mapping[str, User]) -> list[str]:
 
 def plaintext_password(path: Path, user: str) -> str | None:
     """Return a user's plaintext password, or None if the users file does not have it."""
-    file = path / _LIST if is_dir(path) else path
     try:
+        file = path / _LIST if is_dir(path) else path
         listed = _read_list(file).value if is_file(file) else None
         for item in listed if isinstance(listed, list) else ():
             if item["user"] == user:

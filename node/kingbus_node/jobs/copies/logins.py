@@ -95,11 +95,11 @@ class ServerLogins:
 
 
 def external_source(client: AdminClient) -> ExternalSource | None:
-    """Return the source, if a node says that its cluster is a standby."""
+    """Return the source, if a node says that its cluster is a standby. Raises AdminError if no leader names it."""
+    is_standby = False
     with suppress(AdminError):  # a job that needs the cluster is going to report that
-        if client.status(local=True).is_standby:
-            return ExternalSource(Address.parse(str(client.status().source.endpoint), MYSQL_PORT))
-    return None
+        is_standby = client.status(local=True).is_standby
+    return ExternalSource(Address.parse(str(client.status().source.endpoint), MYSQL_PORT)) if is_standby else None
 
 
 def node_account_host(client: AdminClient, settings: SourceSettings) -> str:
