@@ -1,4 +1,4 @@
-"""Finds out whether somebody else's NetworkPolicy limits who may reach a cluster's nodes."""
+"""Finds out whether another NetworkPolicy limits who may reach a cluster's nodes."""
 
 from collections.abc import Mapping, Sequence
 
@@ -9,7 +9,7 @@ from kingbus_operator.planning.observed import dig, dig_list
 
 
 async def is_isolated(api: Api, cluster: Cluster, pods: Sequence[Json]) -> bool:
-    """Return False unless the cluster's own policy depends on it. Raises ApiError."""
+    """Return whether another ingress policy selects the nodes. Only the mode Auto looks. Raises ApiError."""
     if cluster.spec.network_policy.mode is not NetworkPolicyMode.AUTO:
         return False
     planned = {**(cluster.spec.pod_labels or {}), **labels(cluster.name)}

@@ -99,7 +99,7 @@ class TableFilter:
 
 
 ALL_TABLES: Final = TableFilter(("*.*",))
-"""It hides only accounts, routines, scheduled events, and the database mysql."""
+"""The widest filter: it hides only accounts, routines, scheduled events, and the database mysql."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,7 +59,7 @@ def read_privileged_applications(server: Queries, cluster: ClusterIdentity, know
 def read_applications(server: Queries, cluster: ClusterIdentity) -> list[ServerSession]:
     """Return the sessions that use a database with user data. An account with RELOAD takes backups, or is a DBA's."""
     administrators = set()
-    with contextlib.suppress(QueryError):  # the admin account of an earlier release may not read that table
+    with contextlib.suppress(QueryError):  # an upgrade does not grant the admin account SELECT on mysql.user
         administrators = {user for (user,) in server.query("SELECT User FROM mysql.user WHERE Reload_priv = 'Y'")}
     return [one for one in read_clients(server, cluster) if _has_user_data(one) and one.user not in administrators]
 
