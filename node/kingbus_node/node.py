@@ -470,12 +470,6 @@ class Node:
     def is_archived(self, index: int) -> bool:
         return self._archive is not None and self._archive.oldest(index) == index
 
-    def record_gap(self, message: str) -> None:
-        if self._archiver is None:
-            logger.error(message)
-        else:
-            self._archiver.record_gap(message)
-
     def fetch(self, index: int, seconds: float) -> None:
         assert self._archive is not None  # workers fetch only if they were given an archive cache
         self._archive.fetch(index, seconds)

@@ -13,7 +13,6 @@ _NOTHING_TO_KEEP = {
     "leader_start": lambda: 0,
     "archived_index": lambda: NO_ARCHIVE,
     "is_archived": lambda _: True,
-    "record_gap": lambda _: None,
 }
 
 

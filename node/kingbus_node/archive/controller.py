@@ -159,7 +159,7 @@ class ArchiveController:
         gap = self._log.state.metadata.archive_gap
         return gap.text if gap is not None and time.time() - gap.time < _GAP_REPORT_PERIOD else ""
 
-    def record_gap(self, text: str) -> None:
+    def _record_gap(self, text: str) -> None:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
         value = Metadata.archive_gap.to(RecordedGap(int(time.time()), text))
@@ -215,7 +215,7 @@ class ArchiveController:
                 logger.error("%s", _conflict_message(url))
             self._archive.set_parts(stored.parts, writes=writes)
         if is_leader and report.skipped not in (None, self._skipped):
-            self.record_gap(self.gap or "binlogs were purged before they were archived")
+            self._record_gap(self.gap or "binlogs were purged before they were archived")
             self._skipped = report.skipped
         if (corrupt := self._archive.state.corrupt) is not None:
             self._cluster.repairer.report(corrupt)
@@ -290,7 +290,7 @@ class ArchiveController:
         """Report a gap if the bucket has expired the beginning of the active binlog, as with an idle source."""
         file = self._log.state.file
         if file is not None and not self.gap and (self._archive.oldest(file.start_index) or 0) > file.start_index:
-            self.record_gap(
+            self._record_gap(
                 f"the beginning of {file.name} is missing from the archive: run FLUSH BINARY LOGS on the source"
             )
 
@@ -339,7 +339,7 @@ class ArchiveController:
         if found == next_stored[first]:
             logger.info("purging the binlogs before %s, which have expired in the archive", file.name)
         else:
-            self.record_gap(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
+            self._record_gap(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
         self._purge(file.name)
 
     def _new_part(self, metadata: Metadata) -> Changes:

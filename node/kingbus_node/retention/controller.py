@@ -8,8 +8,8 @@ No single clock decides age, because a machine that has just booted or resumed c
 if it is also old by the source's clock. That clock is queried at the time, since an earlier reading could itself have
 been wrong. If the source does not respond, age is the time for which this leader has seen a segment unchanged.
 
-Expired binlogs are kept until they are archived or, without an archive, for disconnected readers. Neither may stop the
-cluster: before the disks fill up, as many expired binlogs are purged as necessary.
+Expired binlogs are kept until they are archived, even if the disks fill up: only an administrator may leave a gap.
+Without an archive, they are kept for disconnected readers, as long as there is space.
 """
 
 import logging
@@ -45,8 +45,6 @@ logger = logging.getLogger(__name__)
 INTERVAL: Final = 1.0
 _TIMEOUT: Final = 30.0
 _CLOCK_TIMEOUT: Final = 3.0
-_ARCHIVE_GRACE: Final = 10.0
-"""Seconds without knowing the archive's progress after which low disk space may force a purge anyway."""
 CLOCK_INTERVAL: Final = 60.0
 """Seconds between queries of the source's clock when nothing is due for purging. They keep the clock metric current,
 and must be more frequent than the waiting period of the alert KingbusClockWrong.
@@ -67,9 +65,6 @@ class Archive(Protocol):
 
     def is_archived(self, index: int, /) -> bool:
         """Ask the object store whether it still has an entry. May raise RetryLaterError."""
-
-    def record_gap(self, message: str, /) -> None:
-        """Report that a purge has left a gap in the archive."""
 
 
 def policy_of(settings: StorageSettings) -> RetentionPolicy:
@@ -107,7 +102,6 @@ class RetentionController(Background):
         self._archive = archive
         self.at_risk: list[ReaderAtRisk] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
-        self._progress_at = time.monotonic()  # when the archive's progress was last known
         self._interval = interval
         self._space = DiskSpace(log.directory, policy.min_free_bytes)
         self._planner = PurgePlanner(log)
@@ -118,7 +112,7 @@ class RetentionController(Background):
     def run_once(self) -> Decision:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
-            self.at_risk, self._progress_at = [], time.monotonic()
+            self.at_risk = []
             self._log.drop_segments_before(self._disks.leader_start())
             return NOTHING
         leader_term = self._cluster.leader_term()
@@ -134,8 +128,6 @@ class RetentionController(Background):
                 if archived == NO_ARCHIVE
                 else []
             )
-            if archived is not None:
-                self._progress_at = time.monotonic()
             if archived == NO_ARCHIVE:  # local knowledge first: no RPCs while a reader holds the purge back
                 decision = self._decide(segments, free_bytes, ())
             else:
@@ -150,7 +142,7 @@ class RetentionController(Background):
                     else self._planner.segments(min(now, source_now))
                 )
             if archived != NO_ARCHIVE:
-                return self._evict_archived(leader_term, segments, free_bytes, archived)
+                return self._evict_archived(segments, free_bytes, archived)
             decision = self._decide(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
                 positions = list(self._readers.required_indexes())
@@ -187,25 +179,11 @@ class RetentionController(Background):
         own -= int(LOW_SPACE_FACTOR * self.policy.min_free_bytes)
         return own if others is None else min(own, others)
 
-    def _evict_archived(
-        self, leader_term: LeaderTerm, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
-    ) -> Decision:
-        """Delete the local copy of expired, archived segments. Purge unarchived ones only if disk space runs out."""
+    def _evict_archived(self, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None) -> Decision:
+        """Delete the local copy of the expired segments that are archived."""
         decision = decide(segments, self.policy, free_bytes, ())
-        if decision.cut is None:
-            return decision
-        if archived is not None:
+        if decision.cut is not None and archived is not None:
             self._log.drop_segments_before(min(decision.cut, archived))  # keeps the last archived entry, for comparison
-        elif time.monotonic() - self._progress_at < _ARCHIVE_GRACE:
-            return decision
-        if decision.cut <= (archived or 0) + 1:
-            return decision
-        cut = min(decision.cut, self._cut_for_space(self._planner.segments(), self._space.free_bytes()))
-        if cut > (archived or 0) + 1:
-            plan = self._planner.plan_at(cut)
-            self._commit_purge(leader_term, plan, "the disk is low on space")
-            gap = f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived"
-            self._archive.record_gap(gap)
         return decision
 
     def purge_lost(self, name: str) -> None:

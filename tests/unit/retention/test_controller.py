@@ -19,7 +19,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
-from kingbus_node.retention.controller import NO_ARCHIVE, PurgeUnfinishedError, policy_of
+from kingbus_node.retention.controller import PurgeUnfinishedError, policy_of
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader
 from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.retention.policy import Decision, RetentionPolicy
@@ -335,33 +335,24 @@ def test_disconnected_replica_of_any_node_delays_purge_until_timeout(
     assert node.files()[0] in names(9)
 
 
-@pytest.mark.parametrize("who", ["reader", "archive"])
-def test_low_local_space_overrides_replica_and_archive_holds(
-    node: Node, monkeypatch: pytest.MonkeyPatch, who: str
-) -> None:
-    gaps: list[str] = []
+def test_low_local_space_overrides_replica_holds(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     controller = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
         resumable_readers=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
-        archived_index=lambda: 2 if who == "archive" else NO_ARCHIVE,
-        record_gap=gaps.append,
     )
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 150_000)
     controller.run_once()
-    assert (node.files(), gaps) == (names(1), [])
+    assert node.files() == names(1)
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 149_000)
     controller.run_once()
     assert node.files()[0] in names(2, 3)  # no more than is needed
-    assert len(gaps) == (who == "archive")
 
 
-@pytest.mark.parametrize("who", ["reader", "archive"])
-def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, who: str) -> None:
+def test_low_cluster_capacity_overrides_replica_holds(node: Node) -> None:
     capacity = node.log.stats().bytes
     controller = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
         resumable_readers=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
-        archived_index=lambda: 2 if who == "archive" else NO_ARCHIVE,
         capacity=lambda: capacity,
     )
     controller.run_once()
@@ -369,6 +360,17 @@ def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, wh
     capacity -= 1000
     controller.run_once()
     assert node.files()[0] in names(2, 3)
+
+
+@pytest.mark.parametrize("archived", [None, 2])
+def test_full_disks_leave_a_gap_in_the_archive_only_on_request(node: Node, monkeypatch, archived) -> None:
+    policy = RetentionPolicy(max_bytes=1, min_free_bytes=100_000)
+    controller = node.controller(policy, archived_index=lambda: archived, capacity=lambda: 0)
+    monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 0)
+    controller.run_once()
+    assert node.files() == names(1)
+    controller.purge("binlog.000009", None)
+    assert node.files() == names(9)
 
 
 @pytest.mark.parametrize("stored", [None, 0])
