@@ -18,7 +18,7 @@ from kingbus_node.config.schema import (
     RaftSettings,
     SourceSettings,
 )
-from kingbus_node.config.warnings import find_warnings
+from kingbus_node.config.warnings import find_unclear_retention, find_warnings
 from kingbus_node.util import text_files, units
 from kingbus_node.util.addresses import Address, is_ip_address
 from kingbus_node.util.files import is_dir
@@ -83,8 +83,10 @@ def load(
     variables = os.environ if environment is None else environment
     document = read_settings(path)
     config = parse(document, path.absolute().parent, variables, where=str(path))
+    written, _ = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path))
+    if unclear := find_unclear_retention(written):
+        raise ConfigError(str(path), unclear)
     if warn is not None:
-        written, _ = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path))
         for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in leaves(config)]):
             warn(warning)
     if reloading:

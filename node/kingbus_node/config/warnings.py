@@ -1,4 +1,4 @@
-"""Warnings about settings that are valid but probably mistakes."""
+"""Finds the settings that are valid but probably mistakes. Those that would purge binlogs are refused."""
 
 import difflib
 from collections.abc import Iterable, Iterator, Mapping
@@ -9,7 +9,9 @@ from kingbus_node.util.units import is_bare_m, is_bare_number
 _PREFIX: Final = "KINGBUS_"
 _OTHER_VARIABLES: Final = frozenset(("ADMIN_TOKEN", "ADMIN_TOKEN_FILE", "ADMIN_CA_FILE", "SOURCE_SERVICE"))
 """Variables of the CLI and of pods whose names resemble those of settings."""
-_USUALLY_DAYS: Final = ("storage.retention.max_age", "storage.retention.keep_for_replicas_for", "storage.scrub")
+_RETENTION: Final = ("storage.retention.max_age", "storage.retention.keep_for_replicas_for")
+_USUALLY_DAYS: Final = (*_RETENTION, "storage.scrub")
+_SURELY_SECONDS: Final = 3600  # nobody means that many days
 _USUALLY_MILLISECONDS: Final = ("raft.election_timeout", "raft.isolation_timeout")
 _USUALLY_MEBIBYTES: Final = ("raft.copy_rate", "storage.min_free_bytes")
 
@@ -22,6 +24,13 @@ def find_warnings(written: Mapping[str, object], environment: Iterable[str], set
     """
     values = dict(_flatten(written, set(settings)))
     return [*_missing_units(values), *_archive_without_url(values), *_ignored_variables(environment, settings)]
+
+
+def find_unclear_retention(written: Mapping[str, object]) -> list[str]:
+    """Return one line for each retention time that was probably meant to be much longer."""
+    values = _flatten(written, set(_RETENTION))
+    short = {name: text for name, text in values if not is_bare_number(text) or float(text) < _SURELY_SECONDS}
+    return list(_missing_units(short))
 
 
 def _flatten(section: Mapping[str, object], settings: set[str], prefix: str = "") -> Iterator[tuple[str, str]]:

@@ -193,13 +193,16 @@ def replication_user(path: Path) -> str | None:
 
 
 def filter_warnings(accounts: Mapping[str, User]) -> list[str]:
-    """Return a sentence for each likely mistake in the users' table filters."""
-    filters = {name: user.tables for name, user in accounts.items() if user.tables is not None}
-    unlisted = [name for name, user in accounts.items() if filters and user.files is None]
-    return [
-        *(f"user {name!r}: {warning}" for name, tables in filters.items() for warning in tables.warnings()),
-        *(f"user {name!r}: is not in {_LIST}, so it receives all tables. List it there" for name in unlisted),
-    ]
+    """Return a sentence for each user that has only a password file, if others have table filters."""
+    has_filters = any(user.tables for user in accounts.values())
+    unlisted = [name for name, user in accounts.items() if has_filters and user.files is None]
+    return [f"user {name!r}: is not in {_LIST}, so it receives all tables. List it there" for name in unlisted]
+
+
+def filter_mistakes(accounts: Mapping[str, User]) -> list[str]:
+    """Return a sentence for each user that can read nothing, because its table filter has a mistake."""
+    mistakes = {name: user.tables.find_mistake() for name, user in accounts.items() if user.tables}
+    return [f"user {name!r} can read nothing: {mistake}" for name, mistake in mistakes.items() if mistake]
 
 
 def plaintext_password(path: Path, user: str) -> str | None:
@@ -260,6 +263,9 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
 
 def _add_stream_options(account: User, where: Callable[[str], str], item: Mapping[str, object]) -> None:
     account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
+    if account.tables and account.tables.find_mistake():  # the file stays valid, so that the node starts for the others
+        account.privileges = frozenset()
+        account.query_as = None
     uncompress = item.get("uncompress_events", False)
     account.uncompress_events = _parse_boolean(where("uncompress_events"), account.user, uncompress)
     account.keep_table_ids = _parse_boolean(where("keep_table_ids"), account.user, item.get("keep_table_ids", False))
@@ -324,13 +330,13 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
         raise UsersError(f"{misnamed}: would be read as a password, and would restrict no user. Rename it to {_LIST}")
     filtered = {os.path.realpath(file) for user in listed.values() if user.tables for file in user.files or ()}
     unlisted = sorted({file for file in files if file.name not in listed}.difference(excluded))
-    copies = [file for file in unlisted if _COPY.fullmatch(file.name)]
+    copies = {file for file in unlisted if _COPY.fullmatch(file.name)}
     accounts = {
         file.name: _with_password_file(str(file), file.name, file, None)
         for file in unlisted
-        if not _COPY.fullmatch(file.name) and os.path.realpath(file) not in filtered
+        if file not in copies and os.path.realpath(file) not in filtered
     }
-    for file in copies:
+    for file in sorted(copies):
         logger.warning("%s: is not a user, because it is named like a copy of a file. List it in %s", file, _LIST)
     for error in missing:  # warn only on success: an invalid directory is reloaded every second
         logger.warning("%s; user %s cannot log in until the file exists", error, error.user)
@@ -544,8 +550,8 @@ class Users:
     """The accounts, reloaded when their files change. Thread-safe."""
 
     def __init__(self, path: Path, *, log_warnings: bool = False, tables: TableFilter | None = None) -> None:
-        """Read the file. With `log_warnings`, log each of the `filter_warnings` once. `tables` replaces the filter of
-        every user. Raises `UsersError`.
+        """Read the file. With `log_warnings`, log each problem of the table filters once. `tables` replaces the filter
+        of every user. Raises `UsersError`.
         """
         self._path = path
         self._tables = tables
@@ -598,8 +604,8 @@ class Users:
             raise
         self._files[:] = [*files, *(companion for file in files[1:] for companion in companions(file))]
         if self._log_warnings:
-            known = set(filter_warnings(self._accounts))
-            for warning in filter_warnings(accounts):
+            known = {*filter_mistakes(self._accounts), *filter_warnings(self._accounts)}
+            for warning in (*filter_mistakes(accounts), *filter_warnings(accounts)):
                 if warning not in known:
                     logger.warning("%s: %s", self._path, warning)
         for user, account in accounts.items():

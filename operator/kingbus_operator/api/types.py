@@ -46,7 +46,7 @@ START_PATTERN = rf"^\s*({_GTIDS}(\s*,\s*{_GTIDS})*|{_POSITION}(\s*,\s*{_POSITION
 """A GTID set as MySQL prints it, tags included, or a MariaDB position."""
 
 _NOT_IN_NAMES = (
-    r"""`.,;'"\x00-\x20\x7f-\xa0\xad"""
+    r"""`.,;'"%?\[{(|\\^\x00-\x20\x7f-\xa0\xad"""
     "\u1680\u2000-\u200f\u2018\u2019\u201c\u201d\u2028-\u202f\u205f\u2060\u3000\ufeff"
 )
 _NAME_PART = f"(`([^`]|``)+`|[^{_NOT_IN_NAMES}]+)"

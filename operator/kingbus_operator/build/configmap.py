@@ -4,6 +4,7 @@ from decimal import Decimal
 
 import yaml
 
+from kingbus_node.util.units import is_bare_m
 from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Acknowledge, Endpoint, Json, Rejoin, SourceTls, TlsMode, User
 from kingbus_operator.build.accounts import PUBLIC_KEY, STANDBY_VOLUME
@@ -128,6 +129,7 @@ def node_config(inputs: Inputs) -> Json:
     }
     size = quantity(spec.storage.size)
     retention = spec.storage.retention
+    keep_for = _with_clear_minutes(retention.keep_for_replicas_for)
     return {
         "node": {"data_dir": DATA_DIR},
         "raft": {
@@ -141,10 +143,10 @@ def node_config(inputs: Inputs) -> Json:
         "source": _source(inputs),
         "storage": {
             "retention": {
-                "max_age": retention.max_age,
+                "max_age": _with_clear_minutes(retention.max_age),
                 "max_bytes": int(quantity(retention.max_bytes) if retention.max_bytes else size * 4 / 5),
                 "keep_for_replicas": retention.keep_for_replicas,
-                **({"keep_for_replicas_for": keep_for} if (keep_for := retention.keep_for_replicas_for) else {}),
+                **({"keep_for_replicas_for": keep_for} if keep_for else {}),
             },
             # 5% of the volume: a fixed amount would be too little on a large one and too much on a small one.
             "min_free_bytes": int(max(_MIN_FREE, size / 20)),
@@ -269,6 +271,11 @@ def _standby(inputs: Inputs) -> Json:
         "take_over": standby.take_over,
     }
     return {"standby": section}
+
+
+def _with_clear_minutes(duration: str | None) -> str | None:
+    """Spell out a lone ``m``, which in Kubernetes means minutes, and which a node refuses in a retention time."""
+    return f"{duration}in" if duration and is_bare_m(duration) else duration
 
 
 def address(endpoint: Endpoint) -> str:

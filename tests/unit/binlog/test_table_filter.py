@@ -56,8 +56,18 @@ def test_empty_or_misspelt_filter_is_an_error(given):
         TableFilter.parse(given)
 
 
-def test_percent_sign_gets_a_warning_unless_it_is_quoted():
-    assert len(TableFilter.parse({"include": ["a.b%", "a.`c%`"]}).warnings()) == 1
+@pytest.mark.parametrize("key", ["include", "exclude"])
+@pytest.mark.parametrize("pattern", ["hr.pay%", "hr.pay_?", "hr.pay_[0-9]", "hr.(pay|bonus)", "^hr.pay", "hr\\.*"])
+def test_wildcard_of_another_syntax_is_a_mistake_unless_it_is_quoted(key, pattern):
+    assert TableFilter.parse({key: ["hr.`what?`", "a.`c%`"]}).find_mistake() == ""
+    assert f"{pattern!r} is no wildcard" in TableFilter.parse({key: ["a.b", pattern]}).find_mistake()
+
+
+def test_excluded_table_outside_the_included_databases_is_a_mistake():
+    tables = {"include": ["shop.*", "log_*.*"], "exclude": ["shop.x", "log_1.x", "*.x", "hr.*"]}
+    assert TableFilter.parse(tables).find_mistake() == ""
+    tables["exclude"].append("shpo.card_*")
+    assert "'shpo.card_*' excludes nothing" in TableFilter.parse(tables).find_mistake()
 
 
 def judged(text, tables=SHOP, **fields):

@@ -100,14 +100,14 @@ def test_result_is_the_same_in_every_encoding(folder, encode):
 def test_warnings_go_to_stderr_and_into_json(folder):
     (folder / "kingbus.yaml").write_text(
         "source: {endpoints: [127.0.0.1], user: u, password_file: password}\n"
-        "storage: {retention: {max_age: 7}}\narchive: {endpoint: 'http://127.0.0.1:1'}\n"
+        "storage: {scrub: 7}\narchive: {endpoint: 'http://127.0.0.1:1'}\n"
     )
     (folder / "password").write_text("\n")
     (folder / "repl.password").write_text("s3cret \n")
     result = check(folder, "-o", "json", KINGBUS_STORAGE_RETENTION_MAX_AGE="3d")
     answer = json.loads(result.stdout)
     assert result.exit_code == 0
-    assert answer["settings"]["storage"]["retention"]["max_age"] == "7s"
+    assert answer["settings"]["storage"]["scrub"] == "7s"
     assert result.stderr.splitlines() == [f"Warning: {warning}" for warning in answer["warnings"]]
     expected = ("means 7 seconds", "nothing is archived", "MAX_AGE is ignored", "trailing spaces", "password is empty")
     for words, warning in zip(expected, answer["warnings"], strict=True):
@@ -186,23 +186,25 @@ FILTERED_USERS = """\
 - user: cdc
   password: s3cret
   query_as: {user: app, password: s3cret}
-  tables: {include: [shop.*, "`a.b`.c"], exclude: [shop.card_*, hr.%], skip_gtids: [0-1-5]}
+  tables: {include: [shop.*, "`a.b`.c"], exclude: [shop.card_*, hr.*], skip_gtids: [0-1-5]}
 """
 NOTE = "Note: queries of cdc are not filtered: only the source's grants limit them"
 
 
-def test_lists_filters_and_their_warnings(folder):
+def test_filter_with_a_mistake_is_an_error(folder):
+    (folder / "users.yaml").write_text(FILTERED_USERS.replace("card_*", "card_%"))
+    result = check(folder)
+    assert (result.exit_code, "'shop.card_%' is no wildcard" in result.stderr) == (1, True)
+
+
+def test_lists_filters(folder):
     (folder / "users.yaml").write_text(FILTERED_USERS)
     result = check(folder)
-    assert result.exit_code == 0
-    assert result.stderr.splitlines() == [
-        "Warning: user 'cdc': % in 'hr.%' matches only a percent sign; the wildcard is *",
-        "Warning: user 'cdc': 'hr.%' excludes nothing, because no table of hr is included",
-    ]
+    assert (result.exit_code, result.stderr) == (0, "")
     assert [" ".join(line.split()) for line in result.stdout.splitlines()[-4:]] == [
         "USER INCLUDE EXCLUDE SKIP GTIDS UNCOMPRESS EVENTS VIEWS AND TRIGGERS TRUST STATEMENTS",
         "repl - - - yes - -",
-        "cdc shop.*, `a.b`.c shop.card_*, hr.% 0-1-5 no yes no",
+        "cdc shop.*, `a.b`.c shop.card_*, hr.* 0-1-5 no yes no",
         NOTE,
     ]
 
@@ -212,7 +214,7 @@ def test_lists_filters_and_their_warnings(folder):
     [
         ("shop.orders", ["yes shop.* -"]),
         ("`a.b`.c", ["yes `a.b`.c -"]),
-        ("hr.pay", ["no - -"]),
+        ("hr.pay", ["no - hr.*"]),
         ("shop._card_numbers_gho", ["no shop.* shop.card_*"]),
         ("shop.Card_x", ["yes if lower_case_table_names is 0 shop.* -", "no if it is 1 or 2 shop.* shop.card_*"]),
     ],

@@ -42,7 +42,7 @@ def variable(name):
         ("source.retry.max", "010", 10),
         ("source.user", "007", "007"),
         ("node.name", "2026-02-31", "2026-02-31"),
-        ("storage.retention.max_age", "7", 7),
+        ("storage.retention.max_age", "7200", 7200),
         ("storage.retention.max_age", "7 days", 7 * DAY),
         ("storage.retention.max_age", "7D", 7 * DAY),
         ("storage.retention.max_age", "30min", 1800),
@@ -158,12 +158,8 @@ def test_yaml_error_says_what_to_fix_and_quotes_no_secret(file, text, words):
 @pytest.mark.parametrize(
     ("text", "environment", "warning"),
     [
-        ("storage: {retention: {max_age: 7}}", {},
-         "storage.retention.max_age: 7 has no unit and means 7 seconds. Write 7d for days, or 7s"),
         ("", {"KINGBUS_STORAGE__SCRUB": "30"},
          "storage.scrub: 30 has no unit and means 30 seconds. Write 30d for days, or 30s"),
-        ("storage: {retention: {max_age: 6m}}", {},
-         "storage.retention.max_age: 6m means 6 minutes, not months. Write 6min, or a number of days (30d)"),
         ("raft: {election_timeout: 500}", {},
          "raft.election_timeout: 500 has no unit and means 500 seconds. Write 500ms for milliseconds, or 500s"),
         ("raft: {copy_rate: 200}", {},
@@ -183,6 +179,16 @@ def test_doubtful_setting_gets_a_warning(file, text, environment, warning):
     warnings = []
     load(file, environment, warn=warnings.append)
     assert warnings == [warning]
+
+
+@pytest.mark.parametrize("key", ["max_age", "keep_for_replicas_for"])
+@pytest.mark.parametrize(("unclear", "advice", "seconds"), [("7", "7s", 7), ("6m", "6min", 360)])
+def test_retention_time_that_may_mean_days_or_months_is_refused(file, key, unclear, advice, seconds):
+    file.write_text(f"{SOURCE}storage: {{retention: {{{key}: {unclear}}}}}")
+    with pytest.raises(ConfigError, match=f"{key}: {unclear} .* {advice}"):
+        load(file, {})
+    file.write_text(f"{SOURCE}storage: {{retention: {{{key}: {advice}}}}}")
+    assert getattr(load(file, {}).storage.retention, key) == seconds
 
 
 def test_doubtful_settings_keep_their_meaning(file):

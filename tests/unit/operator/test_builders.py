@@ -44,6 +44,7 @@ def node_config(given: Inputs, pod: str = "orders-1") -> Config:
         {"source__semiSync": False, "access__tls": {"require": True, "secretRef": {"name": "mine"}}},
         {"source__failover": {"mode": "Manual", "candidates": [{"host": "db2"}], "adminSecretRef": {"name": "a"}}},
         {"storage__size": "1Gi", "storage__retention": {"maxAge": "1d12h", "keepForReplicas": False}},
+        {"storage__retention": {"maxAge": "30m", "keepForReplicasFor": "5m"}},
         {"storage__size": "1.5Ti", "storage__retention": {"maxBytes": "1000G"}},
         {"archive": {"url": "s3://binlogs/orders"}},
         {"archive": {"url": "file:///mnt/binlogs/", "interval": "24h"}},

@@ -176,7 +176,7 @@ def test_keep_table_ids_is_written_only_if_set_and_restarts_no_pod(tmp_path, giv
 def test_crd_and_node_accept_the_same_characters_in_a_pattern():
     def node_accepts(pattern):
         try:
-            return bool(TableFilter.parse({"include": [pattern]}))
+            return not TableFilter.parse({"include": [pattern]}).find_mistake()
         except ValueError:
             return False
 

@@ -116,25 +116,12 @@ def test_replication_user_receives_the_binlogs_unchanged(tmp_path):
     assert replication_user(write(tmp_path, {"users.yaml": text + "- {user: c, password: x}"})) == "c"
 
 
-def test_each_warning_is_logged_once(tmp_path, caplog):
-    text = "- {user: a, password: x, tables: {exclude: [hr.%]}}\n"
+def test_user_whose_filter_has_a_mistake_can_read_nothing_and_that_is_logged_once(tmp_path, caplog):
+    text = "- {user: repl, password: x}\n- {user: a, password: x, tables: {exclude: [hr.%]}}\n"
     write(tmp_path, {"users.yaml": text})
     workers = [Users(tmp_path, log_warnings=first) for first in (True, False)]
     write(tmp_path, {"users.yaml": text + "- {user: b, password: x, tables: {exclude: [hr.%]}}"})
-    assert all(users.find("b") for users in workers)
-    assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == [
-        f"{tmp_path}: user '{user}': % in 'hr.%' matches only a percent sign; the wildcard is *" for user in "ab"
-    ]
-
-
-@pytest.mark.parametrize("pattern", ["hr.pay_?", "hr.pay_[0-9]", "hr.(pay|bonus)", "^hr.pay", "hr\\.*"])
-def test_wildcard_of_another_syntax_gets_a_warning(pattern):
-    (warning,) = TableFilter.parse({"exclude": [pattern, "hr.`what?`"]}).warnings()
-    assert f"{pattern!r} matches only itself" in warning
-
-
-def test_exclude_outside_the_included_databases_gets_a_warning():
-    tables = {"include": ["shop.*", "log_*.*"], "exclude": ["shpo.card_*", "shop.x", "log_1.x", "*.x"]}
-    assert TableFilter.parse(tables).warnings() == [
-        "'shpo.card_*' excludes nothing, because no table of shpo is included"
-    ]
+    for users in workers:
+        assert [bool(users.find(name).privileges) for name in ("repl", "a", "b")] == [True, False, False]
+    logged = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert [line.split(": ")[1] for line in logged] == [f"user '{user}' can read nothing" for user in "ab"]

@@ -1051,8 +1051,9 @@ spec:
                               nullable: true
                               items:
                                 type: string
-                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
-                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"%?\\[{(|\\\\^\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF\
+                                  ]+)\\.(`([^`]|``)+`|[^`.,;'\"%?\\[{(|\\\\^\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF\
+                                  ]+)$"
                                 maxLength: 300
                             exclude:
                               description: Patterns of the tables that the user does not receive, even if include matches
@@ -1063,8 +1064,9 @@ spec:
                               nullable: true
                               items:
                                 type: string
-                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
-                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"%?\\[{(|\\\\^\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF\
+                                  ]+)\\.(`([^`]|``)+`|[^`.,;'\"%?\\[{(|\\\\^\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF\
+                                  ]+)$"
                                 maxLength: 300
                             skipGtids:
                               description: 'Transactions that cannot be filtered and are to be sent empty: one GTID each,

@@ -27,7 +27,7 @@ _SYSTEM_DATABASE: Final = "mysql"
 _SHADOW: Final = re.compile(r"(_+)(.+?)_(?:gho|ghc|(?:\d{14}_)?del|new|old)", re.DOTALL)
 _QUOTED: Final = re.compile(r"`(?:[^`]|``)+`")
 _INVISIBLE: Final = re.compile(r"[\x00-\x08\x0e-\x1f\x7f-\x9f\xad\u200b-\u200f\u202a-\u202e\u2060\ufeff]")
-_OTHER_WILDCARDS: Final = re.compile(r"[?\[{(|\\^]")  # of shells and regular expressions
+_OTHER_WILDCARDS: Final = re.compile(r"[%?\[{(|\\^]")  # of SQL, shells and regular expressions
 _CACHED_NAMES: Final = 4096
 
 
@@ -81,21 +81,21 @@ class TableFilter:
         keeps_switch = other.views_and_triggers or not self.views_and_triggers
         return keeps_switch and set(other.exclude) <= set(self.exclude) and all(map(is_included, self.include))
 
-    def warnings(self) -> list[str]:
-        """Return a sentence for each pattern that may not mean what was intended."""
-        warnings = []
+    def find_mistake(self) -> str:
+        """Return why a pattern is unlikely to mean what was intended, or ''. Such a filter gives a table away, or
+        silently withholds one.
+        """
         for pattern in (*self.include, *self.exclude):
-            unquoted = _QUOTED.sub("", pattern)
-            if "%" in unquoted:
-                warnings.append(f"% in {pattern!r} matches only a percent sign; the wildcard is *")
-            if found := _OTHER_WILDCARDS.search(unquoted):
-                warnings.append(f"{found[0]} in {pattern!r} matches only itself; the only wildcard is *")
+            if found := _OTHER_WILDCARDS.search(_QUOTED.sub("", pattern)):
+                return f"{found[0]} in {pattern!r} is no wildcard. Use *, or backticks around a name that has it"
         included = [TablePattern.parse(pattern, ignore_case=True) for pattern in self.include]
         for pattern in self.exclude:
-            database = split_pattern(pattern)[0] or ""
-            if not {"*", "`"} & {*database} and not any(one.may_match(TableName(database, None)) for one in included):
-                warnings.append(f"{pattern!r} excludes nothing, because no table of {database} is included")
-        return warnings
+            database, table = split_pattern(pattern)
+            if table == "*" or {"*", "`"} & {*str(database)}:
+                continue
+            if not any(one.may_match(TableName(database, None)) for one in included):
+                return f"{pattern!r} excludes nothing, because no table of {database} is included. Correct or remove it"
+        return ""
 
 
 ALL_TABLES: Final = TableFilter(("*.*",))

@@ -118,6 +118,8 @@ class _UsersChange:
         # A kill can leave a new user's password file without the user. This record then still has the password.
         record = _record_name("adding", name)
         begun = self._files.recall(record)
+        if options.tables and (mistake := options.tables.find_mistake()):
+            raise OperationError(mistake, Reason.REQUEST)
         if name in users.users:
             self._check_change(request, options, given)
             file = users.password_file(name)
@@ -125,9 +127,6 @@ class _UsersChange:
         else:
             password = given or begun or generate_password(())
             file = users.store_password(name, password)
-        if options.tables:
-            for warning in options.tables.warnings():
-                self._observer.note(f"Warning: {warning}.")
         # An existing user has no `file` if the list of users itself has its password or a hash.
         credentials = users.credentials(name, file) if file else {"user": name}
         if options.query_as is None:

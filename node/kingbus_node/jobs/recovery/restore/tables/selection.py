@@ -149,9 +149,8 @@ def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> Operatio
                 cause=f"{name} was dropped or renamed earlier",
                 advice=Message("To get it as it was then, use ", option),
             )
-    # A warning names a likely mistake in the pattern, such as % for a wildcard.
-    hints = TableFilter((text,)).warnings() or ["Check its spelling and letter case. Views are not restored"]
-    return OperationError(problem, Reason.FILTERED, advice=hints[0])
+    advice = TableFilter((text,)).find_mistake() or "Check its spelling and letter case. Views are not restored"
+    return OperationError(problem, Reason.FILTERED, advice=advice)
 
 
 def _including(wanted: ReplayFilter, added: Mapping[TableName, str]) -> ReplayFilter:
