@@ -15,6 +15,8 @@ from kingbus_node.store.metadata import Changes, Metadata, StoredVariables, with
 
 VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
+BINLOG_ENCRYPTION: Final = ("binlog_encryption", "encrypt_binlog")  # MySQL's variable, and MariaDB's
+
 # fmt: off
 NODE_VARIABLES: Final = frozenset((
     # Identity
@@ -51,7 +53,7 @@ class SourceVariables:
 
     @property
     def encrypts_binlog(self) -> bool:
-        return any(_is_on(self.global_values.get(name)) for name in ("binlog_encryption", "encrypt_binlog"))
+        return any(_is_on(self.global_values.get(name)) for name in BINLOG_ENCRYPTION)
 
     def to_metadata(self, identity: str) -> Changes:
         """Return the change that stores the variables. `identity` names the server that they were read from."""

@@ -47,10 +47,11 @@ def test_expire_logs_days_follows_the_retention_as_in_each_release(version, seco
     assert client.row("SELECT @@expire_logs_days") == (days,)
 
 
-def test_size_limit_and_encryption_are_not_the_sources(client):
+def test_size_limit_is_the_nodes_and_encryption_the_sources(client):
+    """A cluster that follows this one must encrypt what the source does."""
     client.view.source_variables = SourceVariables(GLOBALS | {"max_binlog_total_size": 5, "encrypt_binlog": True}, {})
     client.view.kept = ServedRetention(max_bytes=4096)
-    assert client.row("SELECT @@max_binlog_total_size, @@encrypt_binlog") == ("4096", "0")
+    assert client.row("SELECT @@max_binlog_total_size, @@encrypt_binlog") == ("4096", "1")
 
 
 def test_retention_has_no_limit_with_an_archive():

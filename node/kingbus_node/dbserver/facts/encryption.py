@@ -4,8 +4,8 @@ from typing import Final
 
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.store.source_variables import BINLOG_ENCRYPTION
 
-_BINLOG: Final = ("binlog_encryption", "encrypt_binlog")
 _ALL_TABLES: Final = ("default_table_encryption", "innodb_encrypt_tables", "aria_encrypt_tables")
 _TABLE: Final = (
     "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES "
@@ -14,7 +14,7 @@ _TABLE: Final = (
 
 
 def encrypts_binlog(server: Queries) -> bool:
-    return "ON" in read_variables(server, _BINLOG).values()
+    return "ON" in read_variables(server, BINLOG_ENCRYPTION).values()
 
 
 def find_encrypted(server: Queries) -> str:

@@ -92,8 +92,6 @@ _COLLATION: Final = _by_flavor("utf8mb4_0900_ai_ci", "utf8mb4_general_ci")
 SERVED_FILES: Final = (
     _g("log_bin_basename", _base_name),
     _g("log_bin_index", lambda view: f"{_base_name(view)}.index", Availability.AS_SOURCE),
-    _g("binlog_encryption", False, Availability.AS_SOURCE),
-    _g("encrypt_binlog", False, Availability.AS_SOURCE),
     _g("binlog_expire_logs_seconds", lambda view: view.retention().seconds),
     _g("expire_logs_days", _expire_logs_days, Availability.AS_SOURCE),
     _g("binlog_expire_logs_auto_purge", True, Availability.AS_SOURCE),
