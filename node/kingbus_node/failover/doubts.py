@@ -229,7 +229,8 @@ def lossy_boots(seen: Observation, old: Metadata) -> dict[str, int]:
         boots.pop(str(endpoint), None)
         # A source that loses the end of its binlog lacks GTIDs of the log, which every poll shows.
         is_at_risk = status.has_lossy_flush or not (status.syncs_binlog or is_source)
-        if is_at_risk and not (status.is_drained or status.unfinished):
+        may_skip_cascades = status.may_skip_cascades and status.parallel.has_workers  # also after a drain
+        if ((is_at_risk and not status.is_drained) or may_skip_cascades) and not status.unfinished:
             boots[str(endpoint)] = status.boot
     return boots
 

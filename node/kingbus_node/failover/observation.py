@@ -282,7 +282,7 @@ class Observation:
         if is_copy and isinstance(executed, GtidSet) and self.unlogged_gtids() - executed:
             return Doubt.IMPORT
         if self.has_lossy_restart(endpoint, status):
-            return Doubt.CRASH
+            return Doubt.PARALLEL_APPLY if status.may_skip_cascades else Doubt.CRASH
         if status.repeated_gtid not in ("", self.metadata.repeated_gtids.get(str(endpoint))):
             return Doubt.REPEATED_TRANSACTION
         if status.quick_skip not in ("", self.metadata.quick_skips.get(str(endpoint))):

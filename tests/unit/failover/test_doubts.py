@@ -37,6 +37,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.requirements import unsafe_applier_settings
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.failover.applied_lag import AppliedLag
@@ -70,6 +71,9 @@ def binlog_with(next_event):
     return SimpleNamespace(dialect=MYSQL.dialect, table=lambda sql: events if "EVENTS" in sql else [end])
 
 
+WITHOUT_CASCADE_LOADER = replica_status(may_skip_cascades=True, parallel=ParallelState(workers="4", has_workers=True))
+
+
 def after_polls(*statuses, metadata=KNOWN, source=None, next_event=None, **settings):
     """Return a leader that has seen the candidate in these states, and its recorder."""
     leader = Leader({DB1: source or source_status()}, metadata=metadata, **settings)
@@ -92,6 +96,9 @@ def after_polls(*statuses, metadata=KNOWN, source=None, next_event=None, **setti
         ([replica_status(syncs_binlog=False, boot=5)], Doubt.CRASH),
         ([replica_status(repeated_gtid="0-1-5")], Doubt.REPEATED_TRANSACTION),
         ([replica_status(quick_skip=f"{UUID1}:5")], Doubt.SKIPPED_TRANSACTION),
+        ([replace(WITHOUT_CASCADE_LOADER, boot=5, is_drained=True), WITHOUT_CASCADE_LOADER], Doubt.PARALLEL_APPLY),
+        ([WITHOUT_CASCADE_LOADER], None),
+        ([replica_status(may_skip_cascades=True, boot=5)], None),  # one worker cannot meet another
         ([LOSSY], None),
         ([replace(LOSSY, boot=5), replace(LOSSY, boot=5, is_drained=True)], None),
         ([replica_status(boot=5)], None),
