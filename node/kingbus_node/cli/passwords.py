@@ -8,7 +8,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
@@ -108,7 +108,8 @@ def rotate(
     else:
         old = OldSecret.WHEN_UNUSED
     with job.running("the source") as context:
-        rotated = rotate_passwords(context, PasswordsRequest(names, replicas, force, old, password_file))
+        result = rotate_passwords(context, PasswordsRequest(names, replicas, force, old, password_file))
+        rotated = result.rotated
         secrets = [
             {
                 "name": one.name,
@@ -121,6 +122,8 @@ def rotate(
         changed = map(_describe_changed, rotated)
         lines = [*(() if job.dry_run else changed), *_describe_kept(rotated)]
         print_outcome({"secrets": secrets}, lines, form, dry_run=job.dry_run)
+    if not (result.is_complete or job.dry_run):
+        raise click.exceptions.Exit(WORK_LEFT)
 
 
 def _describe_changed(secret: RotatedSecret) -> str:

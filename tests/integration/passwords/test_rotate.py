@@ -227,6 +227,11 @@ def test_rotation_continues_after_kills_and_a_failover(shell: Shell, pool):
     assert site.secrets() == staged
     site.check_changed(old)
 
+    with (site.directory / "users.yaml").open("a") as users:
+        users.write("- {user: inline, password: written}\n")
+    site.reader.type("kingbus config apply")
+    assert "Not changing" in site.reader.type("kingbus passwords rotate --all 2>&1 && exit 1 || [ $? = 3 ]")
+
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("shell", Flavor, ids=str, indirect=True)

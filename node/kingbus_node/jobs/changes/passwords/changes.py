@@ -11,7 +11,6 @@ from typing import Final
 
 from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
@@ -44,14 +43,24 @@ class RotatedSecret:
     is_new: bool = False  # the cluster had none before
 
 
-def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence[RotatedSecret]:
+@dataclass(frozen=True, slots=True)
+class RotationResult:
+    rotated: Sequence[RotatedSecret]
+    is_complete: bool = True  # False if ``--all`` has left a secret for the user to change
+
+
+def rotate_passwords(context: JobContext, request: PasswordsRequest) -> RotationResult:
     """Change the secrets, or continue with that."""
     with _changing(context, request) as (rotation, nodes):
         files = nodes.files
         secrets = find_secrets(files)
         if _READ_TOKEN_NAMES.intersection(request.names) and files.find_read_token() is None:
-            return [_add_read_token(context, request, nodes)]
-        wanted = _secrets_to_rotate(secrets, request.names, context.observer)
+            return RotationResult([_add_read_token(context, request, nodes)])
+        changeable = [secret for secret in secrets if not secret.obstacle]
+        wanted = select_secrets(secrets, request.names) if request.names else changeable
+        obstacles = {} if request.names else {secret: secret.obstacle for secret in secrets if secret.obstacle}
+        for secret, obstacle in obstacles.items():
+            context.observer.note(f"Not changing {secret}, because {obstacle}.")
         # With failover, HAProxy may ask the nodes where to route, and with older nodes it needs the token for that.
         if files.config.source.failover.mode != "off" and any(ADMIN_TOKEN_OWNER in one.owners for one in wanted):
             nodes.warn_of_checks_with_token()
@@ -61,7 +70,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
             if wanted[0].names(OwnerKind.ADMIN):
                 _refuse_other_token(files, given, wanted)
         kept = rotation.rotate(wanted, given)
-        return [
+        rotated = [
             RotatedSecret(
                 name=shortest_name(secret, secrets),
                 description=str(secret),
@@ -71,16 +80,8 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
             )
             for secret in wanted
         ]
-
-
-def _secrets_to_rotate(secrets: Sequence[Secret], names: Sequence[str], observer: Observer) -> list[Secret]:
-    """Return the named secrets. Without names, return all that can be changed, and warn of the others."""
-    if names:
-        return select_secrets(secrets, names)
-    for secret in secrets:
-        if secret.obstacle:
-            observer.note(f"Warning: {secret} is left as it is, because {secret.obstacle}.")
-    return [secret for secret in secrets if not secret.obstacle]
+        # The operator's token is not for this command to change.
+        return RotationResult(rotated, all(obstacle.code == Reason.UNSUPPORTED for obstacle in obstacles.values()))
 
 
 def _add_read_token(context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> RotatedSecret:
