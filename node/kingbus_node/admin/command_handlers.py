@@ -21,12 +21,11 @@ from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.responses import json_response, typed_response
 from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
-from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
+from kingbus_node.api.failover import MAX_ERRANT_BYTES, DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.healing.errant_files import MAX_BYTES
 from kingbus_node.util.adapters import to_json_value
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.typed_json import encode
@@ -195,8 +194,8 @@ class CommandHandlers:
         about = bodies.read_query(request, bodies.ErrantUpload)
         saved = SavedErrant(about.id, about.server, 0, int(time.time()), about.transactions, about.gtids, 0, None, ())
         if request.body_exists:
-            if (request.content_length or MAX_BYTES + 1) > MAX_BYTES:
-                raise web.HTTPRequestEntityTooLarge(MAX_BYTES, request.content_length or 0)
+            if (request.content_length or MAX_ERRANT_BYTES + 1) > MAX_ERRANT_BYTES:
+                raise web.HTTPRequestEntityTooLarge(MAX_ERRANT_BYTES, request.content_length or 0)
             with self._node.errant_files.temporary_file() as path:
                 with path.open("wb") as file:
                     async for chunk in request.content.iter_any():

@@ -44,7 +44,6 @@ if TYPE_CHECKING:  # only a node with an archive imports it
 logger = logging.getLogger(__name__)
 
 MAX_AGE: Final = 30 * 86400
-MAX_BYTES: Final = MAX_ERRANT_BYTES
 MAX_LISTED: Final = 50
 
 _MAX_GTIDS: Final = 200  # characters in the metadata
@@ -65,7 +64,7 @@ def with_saved(metadata: Metadata, saved: SavedErrant) -> Changes:
     kept = [
         one
         for number, (one, total) in enumerate(zip(newest, totals, strict=True))
-        if one.awaits_decision or (number < MAX_LISTED and (one.archive or total <= MAX_BYTES))
+        if one.awaits_decision or (number < MAX_LISTED and (one.archive or total <= MAX_ERRANT_BYTES))
     ]
     return Metadata.saved_errant.to(kept[::-1])
 
@@ -185,7 +184,7 @@ class ErrantFiles(Background):
 
     def _store(self, file_id: str, contents: BinaryIO, size: int) -> None:
         """Write the next `size` bytes of `contents` durably. Raises OSError."""
-        if size > MAX_BYTES or shutil.disk_usage(self._create_directory()).free - size < self._min_free:
+        if size > MAX_ERRANT_BYTES or shutil.disk_usage(self._create_directory()).free - size < self._min_free:
             raise OSError(f"it has no room for {size:,} bytes")
         with whole_file(self._path(file_id)) as file:
             digest = hashlib.sha256()
@@ -198,7 +197,7 @@ class ErrantFiles(Background):
         self.prune(runtime.time())
 
     def prune(self, now: float) -> None:
-        """Delete this node's oldest files beyond `MAX_AGE` and `MAX_BYTES`, unless they await a decision."""
+        """Delete this node's oldest files beyond `MAX_AGE` and `MAX_ERRANT_BYTES`, unless they await a decision."""
         awaited = {self._path(one.id) for one in self._metadata().saved_errant if one.awaits_decision}
         with contextlib.suppress(OSError):  # there is no directory yet, or another thread is pruning
             files = [(path, path.stat()) for path in self._directory.iterdir() if is_file(path)]
@@ -206,7 +205,7 @@ class ErrantFiles(Background):
             for path, stat in sorted(files, key=lambda file: -file[1].st_mtime):
                 if not path.name.startswith("."):  # a temporary file displaces none
                     total += stat.st_size
-                if path not in awaited and (total > MAX_BYTES or now - stat.st_mtime >= MAX_AGE):
+                if path not in awaited and (total > MAX_ERRANT_BYTES or now - stat.st_mtime >= MAX_AGE):
                     path.unlink()
 
     def _run(self) -> None:

@@ -14,7 +14,7 @@ from kingbus_node.archive.format import Keys
 from kingbus_node.config.schema import ArchiveSettings, Config
 from kingbus_node.healing.errant_files import (
     MAX_AGE,
-    MAX_BYTES,
+    MAX_ERRANT_BYTES,
     MAX_LISTED,
     ErrantFiles,
     with_dismissed,
@@ -42,7 +42,7 @@ def test_list_keeps_the_newest_files_within_its_limits():
     metadata = listed(*many, many[-1])
     assert ids(metadata) == [one.id for one in many[1:]]
     assert ids(metadata | without_expired(metadata, MAX_AGE + MAX_LISTED - 1)) == [many[-1].id]
-    large = replace(SAVED, bytes=MAX_BYTES // 2)
+    large = replace(SAVED, bytes=MAX_ERRANT_BYTES // 2)
     archived = replace(large, id="archived", archive="s3://bucket")
     assert ids(listed(archived, *(replace(large, id=name) for name in "abc"))) == ["archived", "b", "c"]
 
@@ -55,7 +55,7 @@ def test_commits_that_clients_may_have_seen_stay_listed_until_they_are_dismissed
 
 
 def test_commits_that_clients_may_have_seen_are_not_displaced():
-    newer = [replace(SAVED, id=f"{number:012}", bytes=MAX_BYTES) for number in range(MAX_LISTED)]
+    newer = [replace(SAVED, id=f"{number:012}", bytes=MAX_ERRANT_BYTES) for number in range(MAX_LISTED)]
     assert ids(listed(replace(SAVED, may_be_seen=True), *newer)) == [SAVED.id, newer[-1].id]
 
 
@@ -65,7 +65,7 @@ def test_node_deletes_its_oldest_files_beyond_the_limits(tmp_path):
     directory = files.empty_workspace().parent
     for age, name in enumerate("abc"):
         with (directory / name).open("wb") as file:
-            file.truncate(MAX_BYTES // 2)  # sparse
+            file.truncate(MAX_ERRANT_BYTES // 2)  # sparse
         os.utime(directory / name, (MAX_AGE, MAX_AGE - age))
     (directory / "d.binlog").touch()  # it awaits a decision
     os.utime(directory / "d.binlog", (0, 0))

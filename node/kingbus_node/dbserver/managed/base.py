@@ -3,7 +3,7 @@
 import contextlib
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import ClassVar, Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -22,7 +22,7 @@ from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_draine
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.semi_sync import has_old_semi_sync_names, read_semi_sync
-from kingbus_node.dbserver.facts.sessions import read_sessions
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
@@ -308,17 +308,18 @@ class ManagedServer(ABC):
 
     def end_applications(self, deadline: float) -> None:
         """Kill the clients that use a database with user data, except backups and administrators."""
-        for session in read_applications(self._server, self.cluster):
-            with contextlib.suppress(QueryError):  # it has already ended, or has more privileges than ours
+        self._kill_sessions(read_applications(self._server, self.cluster), deadline)
+
+    def _kill_sessions(self, sessions: Iterable[ServerSession], deadline: float | None) -> None:
+        for session in sessions:
+            with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
                 self.execute(deadline, f"KILL {session.id}")
 
     def _kill_clients(self, deadline: float | None) -> None:
         for _ in range(KILL_ROUNDS):
             if not (clients := read_clients(self._server, self.cluster)):
                 return
-            for session in clients:
-                with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
-                    self.execute(deadline, f"KILL {session.id}")
+            self._kill_sessions(clients, deadline)
 
     def unfence(self, deadline: float | None = None) -> None:
         """Unfence the server unless it is drained, leaving read_only as it is."""

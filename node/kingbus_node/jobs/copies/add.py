@@ -98,7 +98,7 @@ def backup_or_source(
             if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
                 raise
             cluster = read_cluster(context.client)
-            if cluster.is_external(cluster.source) and (own := _copy_own_server(context, cluster, server, fill, check)):
+            if cluster.has_external_source and (own := _copy_own_server(context, cluster, server, fill, check)):
                 return own
             fill = last_resort or replace(fill, donor=cluster.source, listen=None)
             context.observer.note(f"No backup fits, so {server} gets a copy of {fill.donor}.")

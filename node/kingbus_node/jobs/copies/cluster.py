@@ -99,6 +99,10 @@ class ClusterView:
         return self.source_kind.is_foreign(server, self.managed)
 
     @property
+    def has_external_source(self) -> bool:
+        return self.is_external(self.source)
+
+    @property
     def follows_cluster(self) -> bool:
         """Whether the cluster is a standby of another Kingbus cluster, which has no tables to copy or compare."""
         return not self.source_kind.has_tables

@@ -38,7 +38,7 @@ def record_fill(session: DbaSession, cluster: ClusterView, report: FillReport, c
     session.observer.step(f"Tell the cluster that {session.address} equals the source")
     identity = read_identity(session).key
     failure = None
-    is_required = cluster.is_external(cluster.source)
+    is_required = cluster.has_external_source
     for _ in polling(_LEADER_WAIT if is_required else _BRIEF_LEADER_WAIT, _POLL_INTERVAL, session.tick):
         seconds = time.time() if copied_at is None else time.monotonic() - copied_at
         try:

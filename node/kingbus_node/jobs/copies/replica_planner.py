@@ -162,7 +162,7 @@ class _Planner:
                 Reason.SETTINGS,
                 advice="Use a server of the source's flavor",
             )
-        if cluster.is_external(cluster.source):
+        if cluster.has_external_source:
             check_external_source(session, cluster)
         if not session.dialect.can_be_provisioned:
             raise OperationError(f"{name} is older than MySQL 5.7", Reason.SETTINGS, advice="Use a newer server")

@@ -62,7 +62,7 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
         def finish() -> None:
             set_up_node_accounts(session, request.settings, cluster.source_kind.account_host)
 
-        last_resort = _copy_of_donor(request) if cluster.is_external(cluster.source) else None
+        last_resort = _copy_of_donor(request) if cluster.has_external_source else None
         options = backup_or_source(context, server, FillOptions(), check, last_resort)
         replica = NewReplica(context, session, cluster, options)
         report = replica.add(account, finish)

@@ -48,7 +48,7 @@ def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
         raise OperationError("the source is being replaced", Reason.BUSY, advice="Wait for that, and run this again")
     with contextlib.ExitStack() as stack:
         session = stack.enter_context(_session(context, request.server))
-        source = None if cluster.is_external(cluster.source) else stack.enter_context(_session(context, cluster.source))
+        source = None if cluster.has_external_source else stack.enter_context(_session(context, cluster.source))
         if command := unfinished_command(session):
             raise unfinished_error(command, request.server, advice="Run that command again")
         with naming(cluster.source):

@@ -121,7 +121,7 @@ class _Rewind:
             # The leader chose the server before this process locked it, and much may have changed in between.
             if held := _why_left_alone(server):
                 return held
-            can_compare = not server.cluster.is_external(server.cluster.source)
+            can_compare = not server.cluster.has_external_source
             comparison = SourceComparison(server, lambda: _source_of(server.cluster, login), accept_differences=False)
             try:
                 RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
@@ -160,7 +160,7 @@ class _Rewind:
 
 
 def _source_of(cluster: ClusterView, admin: Login) -> Endpoint:
-    if cluster.is_external(cluster.source):
+    if cluster.has_external_source:
         raise OperationError("the nodes' admin account is not sent to an external source", Reason.LOGIN)
     return Endpoint(admin, cluster.source)
 

@@ -178,7 +178,7 @@ class DiscardedData:
             lines += ["To save all its databases, run:", f"  {self._dump(list(self._own))} > saved-{name}.sql"]
         # Only a database that the source is known to lack can be loaded there without replacing any of its tables.
         missing = [one for one in self._databases if one in suspects]
-        if missing and not (self._source_error or self._cluster.is_external(self._cluster.source)):
+        if missing and not (self._source_error or self._cluster.has_external_source):
             program = self._session.dialect.client_programs[0]
             client = self._client(program, self._logins.for_copies, self._cluster.source)
             lines += [
