@@ -1,15 +1,17 @@
-"""Tells which tables a logged DDL statement may fill with values that each server makes up by itself.
+"""Tells which tables a logged statement may fill with values that each server makes up by itself.
 
 DDL is logged as text in every binlog format, so each server computes the new rows again. It numbers them in the order
 in which it has stored them, and draws its own UUIDs. The lists here name what gives the same rows everywhere, and
-everything else counts. Statements that change rows are left out: the binlog format decides how those replicate.
+everything else counts. A statement that changes rows counts if it calls a function that no replay repeats. The server
+logs such a statement as text only with binlog_format = STATEMENT.
 """
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.statement_kind import TABLES, read_kind
 from kingbus_node.binlog.table_names import ANY_TABLE, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
@@ -19,6 +21,10 @@ SAFE_VERBS: Final = frozenset({
     "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA",
     "INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO",
 })  # fmt: skip
+UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
+MAY_BE_UNREPEATABLE: Final = re.compile(rf"\b(?:{'|'.join(UNREPEATABLE)})\s*\(", re.IGNORECASE)
+"""A quick test, which also matches inside a string."""
+_CHANGE_ROWS: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
 _SAFE_CLAUSES: Final = frozenset({
     "DROP", "FORCE", "ENABLE", "DISABLE", "ALGORITHM", "LOCK", "WITH", "WITHOUT", "PARTITION",
     "REMOVE", "UPGRADE", "SECONDARY_LOAD", "SECONDARY_UNLOAD",
@@ -78,14 +84,17 @@ def read_alteration(statement: Statement) -> Alteration:
     """Classify any statement of a binlog."""
     try:
         tokens = Tokens(statement.text, statement.database, statement.sql_mode, truncated=statement.truncated)
-        return _read(tokens, statement.sql_mode)
+        return _read(tokens, statement)
     except NotUnderstoodError:
         return NOT_UNDERSTOOD
 
 
-def _read(tokens: Tokens, sql_mode: int) -> Alteration:
+def _read(tokens: Tokens, statement: Statement) -> Alteration:
     kind = read_kind(tokens)
+    sql_mode = statement.sql_mode
     match kind.verb:
+        case verb if verb in _CHANGE_ROWS and MAY_BE_UNREPEATABLE.search(statement.text) and _is_unrepeatable(tokens):
+            return Alteration([change.table for change in changed_tables(statement)])
         case "ALTER" if kind.object == "TABLE":
             # Of the rows that a new unique key makes duplicates, ALTER IGNORE keeps the one that is stored first.
             ignores = Tokens(tokens.text_so_far, None, sql_mode, truncated=False).has("IGNORE")
@@ -99,6 +108,14 @@ def _read(tokens: Tokens, sql_mode: int) -> Alteration:
         case verb if verb in SAFE_VERBS:
             return Alteration()
     raise NotUnderstoodError
+
+
+def _is_unrepeatable(tokens: Tokens) -> bool:
+    while word := tokens.token:
+        tokens.advance()
+        if word in UNREPEATABLE and tokens.token == "(":
+            return True
+    return False
 
 
 def _read_renames(tokens: Tokens) -> Iterator[tuple[TableName, TableName]]:

@@ -33,7 +33,7 @@ ADAPT: Final[ContextVar[Callable[[JobContext], JobContext]]] = ContextVar("adapt
 
 
 class WorkLeftError(click.ClickException):
-    """A refusal that names the manual steps after which the command will work."""
+    """An error that names the manual steps after which the command will succeed."""
 
     exit_code = WORK_LEFT
 

@@ -232,7 +232,7 @@ def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, po
 
 @pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("release", SOURCE.values())
-def test_dump_waits_for_replicated_temporary_tables_or_warns(release: str, pool: Pool, monkeypatch) -> None:
+def test_dump_waits_for_replicated_temporary_tables_or_records_the_gap(release: str, pool: Pool, monkeypatch) -> None:
     source = pool.server(release)
     replica = pool.server(release)
     replicate(replica, Upstream(source.port))
@@ -244,7 +244,7 @@ def test_dump_waits_for_replicated_temporary_tables_or_warns(release: str, pool:
         monkeypatch.setattr("kingbus_node.jobs.copies.dump._TEMPORARY_WAIT", 0)
         with dump_of(replica, "root") as dump:
             read(dump)
-        assert "lacks the temporary tables" in dump.warnings[0]
+        assert "lacks the temporary tables" in dump.fingerprints.gaps[0].text
 
         def drop_once_seen(connection) -> bool:
             if is_open := has_replicated_temporary_tables(connection):
@@ -256,12 +256,12 @@ def test_dump_waits_for_replicated_temporary_tables_or_warns(release: str, pool:
         monkeypatch.setattr("kingbus_node.jobs.copies.dump.has_replicated_temporary_tables", drop_once_seen)
         with dump_of(replica, "root") as dump:
             read(dump)
-        assert dump.warnings == []
+        assert dump.fingerprints.gaps == ()
 
 
 def test_dump_names_the_objects_in_sys_and_the_history_that_it_lacks(server: Server, monkeypatch) -> None:
     server.sql("CREATE DATABASE IF NOT EXISTS sys", "CREATE TABLE sys.notes (n INT)", "CREATE PROCEDURE sys.own() DO 1")
-    expected = ["lacks sys.notes, sys.own, because"]
+    expected = ["lacks sys.notes, sys.own ("]
     if server.flavor is Flavor.MARIADB:
         monkeypatch.setattr(Dialect, "can_load_history", False)  # as before 10.11
         server.sql("CREATE TABLE shop.prices (n INT) WITH SYSTEM VERSIONING")
@@ -271,8 +271,8 @@ def test_dump_names_the_objects_in_sys_and_the_history_that_it_lacks(server: Ser
             read(dump)
     finally:
         server.sql("DROP TABLE IF EXISTS sys.notes, shop.prices", "DROP PROCEDURE sys.own")
-    for text, warning in zip(expected, dump.warnings, strict=True):
-        assert text in warning
+    for text, gap in zip(expected, dump.fingerprints.gaps, strict=True):
+        assert text in gap.text
 
 
 def test_dump_reads_no_binlog_unless_ddl_has_run(server: Server, monkeypatch) -> None:

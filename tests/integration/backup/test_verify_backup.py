@@ -1,5 +1,6 @@
 """`kingbus backup verify` on real servers, and the servers that `backup create` must not take for the source."""
 
+import json
 import shutil
 from unittest import mock
 
@@ -114,6 +115,29 @@ def test_added_key_that_numbers_restored_rows_differently_is_found(site: Site) -
     site.wait_status(found)
     assert site.metric("verification_failed") == 1
     assert "shop.link" in kingbus(site.node, "archive", "status").stdout
+
+
+@ON_MARIADB
+def test_backup_with_a_gap_is_stored_but_does_not_pass_for_whole(site: Site) -> None:
+    site.source.sql("CREATE DATABASE IF NOT EXISTS sys", "CREATE TABLE sys.notes (n INT)")
+    try:
+        site.archive()
+        result = backup(site, "create", "--from", address(site.source), "-o", "json", login=site.backup_login)
+    finally:
+        site.source.sql("DROP TABLE sys.notes")
+    assert (result.exception.exit_code, "sys.notes" in result.exception.message) == (3, True)
+    assert json.loads(result.stdout)["id"] in site.listed()
+    (difference,) = site.verify()["differences"]
+    assert "the dump lacks sys.notes" in difference
+
+
+@ON_MARIADB
+def test_older_backup_is_not_verified_in_place_of_a_damaged_one(site: Site) -> None:
+    first, second = site.back_up(), site.back_up()
+    next(site.directory.glob(f"bucket/backup-parts/{second}.0*")).unlink()
+    refused = site.try_verify("--dry-run")
+    assert (reason_of(refused), f"--backup {first}" in str(refused.exception)) == (Reason.BACKUP, True)
+    assert site.verify("--dry-run", "--backup", first)["compared_with"] == first
 
 
 @ON_MARIADB

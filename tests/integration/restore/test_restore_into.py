@@ -191,7 +191,9 @@ def test_backup_of_a_server_that_differs_is_loaded_only_on_request(accident: Acc
     assert accident.restore(server, dry_run=True).dump.name == accident.first
     of_replica.add(accident.first)
     assert reason(accident.restore, server) is Reason.BACKUP
-    assert accident.restore(server, backup=accident.second, dry_run=True).dump.name == accident.second
+    assert reason(accident.restore, server, backup=accident.second) is Reason.BACKUP
+    accepted = accident.restore(server, backup=accident.second, accept_differences=True, dry_run=True)
+    assert accepted.dump.name == accident.second
 
 
 def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) -> None:
@@ -256,9 +258,14 @@ def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -
     for cut in (whole[: whole.rindex(b"UNLOCK TABLES;\n") + 15], gzip.compress(whole, 1)[:-20], b""):
         file.write_bytes(cut)
         assert reason(accident.restore, server, backup=str(file)) is Reason.BACKUP
+    if server.sql("SHOW TABLES FROM mysql LIKE 'proc'") == []:  # that table would have the routines
+        file.write_bytes(whole.replace(b"-- Dumping routines for", b"--"))
+        with refused(Reason.BACKUP, naming="without --routines"):
+            accident.restore(server, backup=str(file))
     file.write_bytes(gzip.compress(whole, 1))
-    notes = accident.restore(server, backup=str(file))
-    assert "shop.parcels.weight" in "".join(notes)  # a column that such a dump may have rounded
+    with refused(Reason.DIFFERS, naming="shop.parcels.weight"):  # a column that such a dump may have rounded
+        accident.restore(server, backup=str(file))
+    accident.restore(server, backup=str(file), accept_differences=True)
     assert contents(server) == accident.after
 
 

@@ -68,6 +68,8 @@ class Tokyo(Shop):
         source.sql("ALTER TABLE app.link ADD id SERIAL")
         self.numbering = last_gtid(source)
         source.sql("RENAME TABLE app.link TO app.pair")
+        source.sql("CREATE TABLE app.token (id CHAR(36))")
+        source.sql("SET binlog_format = STATEMENT", "INSERT INTO app.token VALUES (UUID())")
         self.archive()
 
     def cli(self, server, *arguments, **options):
@@ -119,7 +121,8 @@ def test_restore_that_makes_up_values_fails_until_they_are_accepted(tokyo: Tokyo
     server = tokyo.empty_server()
     for _ in range(2):
         done = tokyo.cli(server, check=False)
-        assert (done.returncode, "app.pair (altered by" in done.stderr) == (1, True), done.stdout + done.stderr
+        assert (done.returncode, "app.pair (changed by" in done.stderr) == (1, True), done.stdout + done.stderr
+        assert "app.token (changed by" in done.stderr
         assert server.sql(TIMES) == tokyo.source.sql(TIMES)
     assert "Load backup" not in tokyo.cli(server, "--accept-differences").stdout
     assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []

@@ -45,7 +45,7 @@ def read_for_restore(archive, target):
     with closing(open_restore(lambda: archive.catalog, directory, 1 << 30, target, request, session.tick)) as restore:
         check = ColdCheck(restore, session, request)
         with check.explaining_failures():
-            check.chosen = choose_dump(restore, session, None, (), accept_partial=False, clone_login=None)
+            check.chosen = choose_dump(restore, session, None, (), accept_differences=False, clone_login=None)
             dump, start = check.chosen
             check_binlogs(restore, start, dump.name, session.tick)
         check.require_readable(dump, start)

@@ -25,7 +25,7 @@ def test_newest_backup_before_the_target_is_chosen(make, tmp_path, monkeypatch, 
     gtid, committed = archive.source.commits[8]
     session = SimpleNamespace(tick=lambda: None, observer=Observer(), address="db")
     with closing(Restore(archive.catalog, tmp_path / "restore", 1 << 30, RestoreTarget(gtid=gtid))) as restore:
-        dump, _ = choose_dump(restore, session, None, (), accept_partial=False, clone_login=None)
+        dump, _ = choose_dump(restore, session, None, (), accept_differences=False, clone_login=None)
         assert dump.name == ids[7]
         assert restore.end_time() == committed / 1e6
 

@@ -109,3 +109,16 @@ def test_alter_table_that_was_not_read_to_its_end_counts():
 )
 def test_differing_rows_are_followed_to_another_table(statement, tables):
     assert affected(statement, ["d.t"]) == tables
+
+
+@pytest.mark.parametrize(
+    ("text", "tables"),
+    [
+        ("INSERT INTO t VALUES (1, uuid())", ["d.t"]),
+        ("UPDATE e.t SET at = SYSDATE (6) WHERE id = 1", ["e.t"]),
+        ("INSERT INTO t VALUES ('uuid()', NOW(), RAND())", []),
+        ("INSERT INTO t (uuid) VALUES ('uuid()')", []),
+    ],
+)
+def test_change_in_statement_format_counts_if_no_replay_repeats_its_function(text, tables):
+    assert affected(text) == tables

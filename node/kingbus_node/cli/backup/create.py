@@ -10,7 +10,7 @@ from kingbus_node.cli.backup.shared import manifest_fields, running
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option, max_blocking_time_option
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import JobOptions, WorkLeftError, with_job
 from kingbus_node.cli.options import (
     Duration,
     ServerAddress,
@@ -182,3 +182,6 @@ def run_create(job: JobOptions, request: BackupRequest, form: Format, period: fl
         f"{size(made.stored_bytes)} in the archive, at {made.position or made.gtids_after or 'no transaction'}"
     )
     print_result(manifest_fields(made), form, printable(message))
+    if result.gaps:
+        lacks = "; ".join(gap.text for gap in result.gaps)
+        raise WorkLeftError(printable(f"backup {made.id} restores only with --accept-differences: {lacks}"))

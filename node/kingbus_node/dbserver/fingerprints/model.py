@@ -150,19 +150,28 @@ class Fingerprint:
         return RowSum.total([chunk.sum for chunk in self.chunks])
 
 
+class Gap(NamedTuple):
+    """A part of a snapshot that its dump lacks, although a copy has the right fingerprints without it."""
+
+    text: str  # a clause for the user
+    name: ObjectName | None = None  # the object that it affects; None if that may be any
+
+
 @dataclass(frozen=True, slots=True)
 class Fingerprints:
     """The objects of one snapshot, on a server of this `dialect`."""
 
     dialect: Dialect
     objects: Mapping[ObjectName, Fingerprint]
+    gaps: tuple[Gap, ...] = ()
 
     def row_counts(self) -> dict[tuple[str, str], int]:
         """Return the number of rows, with their history, by database and name of each table whose rows count."""
         return {(name.database, name.name): one.total.rows for name, one in self.objects.items() if one.chunks}
 
     def within(self, scope: Scope) -> Fingerprints:
-        return Fingerprints(self.dialect, {name: one for name, one in self.objects.items() if scope(name)})
+        objects = {name: one for name, one in self.objects.items() if scope(name)}
+        return Fingerprints(self.dialect, objects, tuple(gap for gap in self.gaps if not gap.name or scope(gap.name)))
 
 
 class DifferenceKind(StrEnum):

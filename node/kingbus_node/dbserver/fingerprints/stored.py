@@ -1,7 +1,7 @@
 """The stored form of fingerprints: a line with the format's version, then compressed lines of JSON.
 
-The first JSON line names the server, and each further one is an object. The version covers the meaning too: a change to
-a checksum or to a digest needs a new one, or else every earlier backup would look damaged.
+The first JSON line names the server and lists the dump's gaps, and each further one is an object. The version covers
+the meaning too: a change to a checksum or to a digest needs a new one, or else every earlier backup would look damaged.
 """
 
 import gzip
@@ -18,6 +18,7 @@ from kingbus_node.dbserver.fingerprints.model import (
     Chunk,
     Fingerprint,
     Fingerprints,
+    Gap,
     KeyRange,
     Kind,
     ObjectName,
@@ -34,11 +35,11 @@ def encode_fingerprints(fingerprints: Fingerprints) -> bytes:
     output = io.BytesIO()
     output.write(b"kingbus-fingerprints %d\n" % VERSION)
     with gzip.GzipFile(fileobj=output, mode="wb", compresslevel=6, mtime=0) as lines:
-        lines.write(_line([fingerprints.dialect.flavor, fingerprints.dialect.version_text]))
+        gaps = ([gap.text, gap.name and _encode_name(gap.name)] for gap in fingerprints.gaps)
+        lines.write(_line([fingerprints.dialect.flavor, fingerprints.dialect.version_text, *gaps]))
         for name, one in fingerprints.objects.items():
             chunks = [[chunk.range.last, *chunk.sum] for chunk in one.chunks]
-            names = [name.kind, name.database, name.name, name.table, name.host]
-            lines.write(_line([names, one.definition, one.key, chunks]))
+            lines.write(_line([_encode_name(name), one.definition, one.key, chunks]))
     return output.getvalue()
 
 
@@ -51,8 +52,9 @@ def decode_fingerprints(data: bytes) -> Fingerprints | None:
         return None
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(data[head.end() :])) as lines:
-            flavor, version = json.loads(lines.readline())
-            return Fingerprints(Dialect(Flavor(flavor), version), dict(map(_decode_object, lines)))
+            flavor, version, *stored_gaps = json.loads(lines.readline())
+            gaps = tuple(Gap(text, name and _decode_name(*name)) for text, name in stored_gaps)
+            return Fingerprints(Dialect(Flavor(flavor), version), dict(map(_decode_object, lines)), gaps)
     except (OSError, EOFError, zlib.error, ValueError, TypeError, AttributeError) as error:
         raise ValueError(f"the fingerprints are damaged: {error}") from error
 
@@ -61,14 +63,22 @@ def _line(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode() + b"\n"
 
 
+def _encode_name(name: ObjectName) -> list[str]:
+    return [name.kind, name.database, name.name, name.table, name.host]
+
+
+def _decode_name(kind: str, *names: str) -> ObjectName:
+    return ObjectName(Kind(kind), *names)
+
+
 def _decode_object(line: bytes) -> tuple[ObjectName, Fingerprint]:
-    (kind, *names), parts, key, stored = json.loads(line)
+    name, parts, key, stored = json.loads(line)
     chunks: list[Chunk] = []
     for last, rows, checksum in stored:
         after = chunks[-1].range.last if chunks else None
         chunks.append(Chunk(KeyRange(after, _decode_bound(last)), RowSum(int(rows), int(checksum))))
     definition = {Part(part): value for part, value in parts.items()}
-    return ObjectName(Kind(kind), *names), Fingerprint(definition, tuple(chunks), key)
+    return _decode_name(*name), Fingerprint(definition, tuple(chunks), key)
 
 
 def _decode_bound(values: list[str] | None) -> Bound | None:

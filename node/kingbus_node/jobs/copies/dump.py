@@ -14,6 +14,7 @@ import contextlib
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import replace
 from enum import Enum
 from functools import partial
 from typing import Final, Self
@@ -46,7 +47,7 @@ from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.dbserver.provider_objects import ANY_PROVIDER_TABLE
 from kingbus_node.jobs.copies.blocking import DumpGuard, kept_locks_advice
-from kingbus_node.jobs.copies.dump_gaps import has_replicated_temporary_tables, sys_warnings, temporary_tables_warning
+from kingbus_node.jobs.copies.dump_gaps import has_replicated_temporary_tables, sys_gaps, temporary_tables_gap
 from kingbus_node.jobs.copies.dump_ranges import split_table
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
@@ -131,7 +132,7 @@ class Dump:
         self.position: FilePosition | None = None
         """With `by_position`, the snapshot's position in the server's own binlog."""
         self.fingerprints: Fingerprints | None = None
-        """Those of the snapshot, once `chunks` has ended."""
+        """Those of the snapshot, with the dump's gaps, once `chunks` has ended."""
         self.warnings: list[Text] = []
         """The warnings for the user, once `chunks` has ended."""
         self.omissions: list[str] = []
@@ -152,7 +153,8 @@ class Dump:
             if not self._grants.has("RELOAD"):
                 self._check_privileges_without_lock(connection)
             check_copyable(connection, address, by_position=by_position)
-            self._sys_warnings = list(sys_warnings(connection))
+            # A provider puts objects of its own into sys.
+            self._sys_gaps = [] if read_provider(connection) else list(sys_gaps(connection))
             self._binlog_obstacle = find_binlog_obstacle(connection, self._grants)
             channels = read_channels(connection)
             self._is_replica = bool(channels)
@@ -258,7 +260,10 @@ class Dump:
             raise
         self._check_unchanged(set(), is_last=True)
         self._check_row_counts(script, fingerprints)
-        self.fingerprints = fingerprints
+        gaps = [*script.gaps, *self._sys_gaps]
+        if self._lacks_temporary_tables:
+            gaps.append(temporary_tables_gap(self._address))
+        self.fingerprints = replace(fingerprints, gaps=tuple(gaps))
         self.omissions = script.omissions
         self._collect_warnings(script)
 
@@ -283,9 +288,7 @@ class Dump:
                 )
 
     def _collect_warnings(self, script: DumpScript) -> None:
-        self.warnings += [*script.warnings, *self._sys_warnings]
-        if self._lacks_temporary_tables:
-            self.warnings.append(temporary_tables_warning(self._address))
+        self.warnings += script.warnings
         # On MariaDB, the account lacked the privilege to release its table locks. A provider would not grant it anyway.
         if self._session.held.keeps_locks and self._managed is None:
             self.warnings.append(kept_locks_advice(self._session.dialect.skip_binlog_privilege, self._grants))

@@ -1,12 +1,13 @@
 """Names the things that a server has, but that its dump lacks. Functions raise ServerError.
 
-None of them fails the dump, because no backup at all would be worse.
+None of them fails the dump, because no backup at all would be worse. Each counts as a difference when it is loaded.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from kingbus_node.dbserver.facts.variables import read_status_like
+from kingbus_node.dbserver.fingerprints.model import Gap, Kind, ObjectName
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
@@ -22,8 +23,8 @@ _SYS_OBJECTS: Final = (
 """The tables of information_schema, the prefix of their columns, and the condition for an object that a user made."""
 
 
-def sys_warnings(server: Queries) -> Iterator[str]:
-    """Yield a warning about users' objects in sys. A copy keeps its own sys, which belongs to its version."""
+def sys_gaps(server: Queries) -> Iterator[Gap]:
+    """Yield a gap for users' objects in sys. A copy keeps its own sys, which belongs to its version."""
     names = []
     for table, prefix, condition in _SYS_OBJECTS:
         rows = server.query(
@@ -32,10 +33,8 @@ def sys_warnings(server: Queries) -> Iterator[str]:
         )
         names += [f"sys.{name}" for database, name in rows if database == "sys"]  # the query may also find Sys
     if names:
-        yield (
-            f"The dump lacks {list_some(sorted(names))}, because it leaves out the database sys. Move your own objects "
-            "to another database."
-        )
+        text = f"the dump lacks {list_some(sorted(names))} (move your own objects out of the database sys)"
+        yield Gap(text, ObjectName(Kind.DATABASE, "sys"))
 
 
 def has_replicated_temporary_tables(server: Queries) -> bool:
@@ -43,9 +42,8 @@ def has_replicated_temporary_tables(server: Queries) -> bool:
     return any(int(count) for count in read_status_like(server, "%open_temp_tables").values())
 
 
-def temporary_tables_warning(address: Address) -> str:
-    return (
-        f"The dump lacks the temporary tables that replication had open on {address}, so replaying the binlogs after "
-        "it may fail or change the wrong table. Set binlog_format = ROW on the source, let its clients reconnect, and "
-        "take a new dump."
+def temporary_tables_gap(address: Address) -> Gap:
+    return Gap(
+        f"the dump lacks the temporary tables that replication had open on {address}, so the binlogs after it may "
+        "change the wrong table (set binlog_format = ROW on the source, and let its clients reconnect)"
     )

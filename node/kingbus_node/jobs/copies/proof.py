@@ -73,6 +73,7 @@ def compare_load(
     # So far, these are only the objects and rows that the server has refused during the load.
     if report.differences:
         report.differences = _without_equal_routines(report.differences, expected, scope, result)
+    report.differences += [gap.text for gap in expected.within(scope).gaps]
     conclude(session, report, result.differences, accept_differences=accept_differences)
 
 

@@ -13,6 +13,7 @@ from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.fingerprints.model import Gap, ObjectName
 from kingbus_node.dbserver.sql_words import Word
 from kingbus_node.util.sql_syntax import STRING
 
@@ -29,10 +30,10 @@ type _Edit = tuple[int, int, str]
 class ExactDefinitions:
     """Gives tables their exact CREATE TABLE. Methods raise ServerError."""
 
-    def __init__(self, session: DumpSession, connect: Callable[[], DumpSession], warn: Callable[[str], None]) -> None:
+    def __init__(self, session: DumpSession, connect: Callable[[], DumpSession], on_gap: Callable[[Gap], None]) -> None:
         self._session = session
         self._connect = connect
-        self._warn = warn
+        self._on_gap = on_gap
 
     def statement(self, table: Table) -> str:
         text = table.definition.text
@@ -75,11 +76,11 @@ class ExactDefinitions:
         known = self._read_members(table, column, numbers)
         exact = [_exact_member(member, known.get(number)) for number, member in zip(numbers, members, strict=True)]
         if unknown := [member for member in exact if _LOSSY.search(member)]:
-            self._warn(
-                f"The server prints a member of {table}.{column.quoted_name} as {unknown[0]}, and no row has it. "
-                "If that stands for an emoji, the dump lacks it: use an account that may set sql_log_bin and create "
-                "temporary tables."
+            text = (
+                f"the dump may lack an emoji in the member {unknown[0]} of {table}.{column.quoted_name} (use an "
+                "account that may set sql_log_bin and create temporary tables)"
             )
+            self._on_gap(Gap(text, ObjectName.of_table(table.database, table.name)))
         return [(members[0].start, members[-1].end, ",".join(exact))]
 
     def _read_members(self, table: Table, column: TableColumn, numbers: list[int]) -> dict[int, bytes]:

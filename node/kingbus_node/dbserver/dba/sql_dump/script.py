@@ -31,9 +31,9 @@ from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, spread_st
 from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.object_names import ObjectNames
+from kingbus_node.dbserver.fingerprints.model import Gap, ObjectName
 from kingbus_node.dbserver.provider_objects import is_provider_object, table_pattern
-from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention
+from kingbus_node.util.problems import Text
 
 _SYSTEM: Final = "mysql"
 _OWN_STATE: Final = (
@@ -81,7 +81,7 @@ class SystemTables(Enum):
 class DumpScript:
     """The SQL for all that a session's snapshot has. Methods raise OperationError and ServerError.
 
-    `row_counts`, `warnings` and `omissions` are complete once `pieces` and its reads have ended.
+    `row_counts`, `warnings`, `gaps` and `omissions` are complete once `pieces` and its reads have ended.
     """
 
     def __init__(
@@ -107,7 +107,8 @@ class DumpScript:
         self.row_counts: dict[tuple[str, str], int] = {}
         self.warnings: list[Text] = []
         self.omissions: list[str] = []  # sentences about a provider's objects, which the dump also records
-        self._definitions = ExactDefinitions(session, connect, self.warnings.append)
+        self.gaps: list[Gap] = []
+        self._definitions = ExactDefinitions(session, connect, self.gaps.append)
         databases = (name for name in list_databases(session) if names.may_have("database", name))
         self._user_databases = [name for name in databases if name != "ndbinfo"]
         self._system_databases = [] if system_tables is SystemTables.NONE else [_SYSTEM]
@@ -249,14 +250,8 @@ class DumpScript:
             comment = f"\n--\n-- Table structure for table {' '.join(quote_name(name).splitlines())}\n--\n\n"
             yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
             if table.definition.is_versioned and not self._session.dialect.can_load_history:
-                self.warnings.append(
-                    Message(
-                        f"The dump has the current rows of {table}, but not its history, which needs MariaDB 10.11. "
-                        "Use a physical tool, as with ",
-                        mention("backup create --command"),
-                        ".",
-                    )
-                )
+                text = f"the dump has the current rows of {table}, but not its history (that needs MariaDB 10.11)"
+                self.gaps.append(Gap(text, ObjectName.of_table(database, name)))
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
 

@@ -32,6 +32,7 @@ from kingbus_node.dbserver.facts.encryption import find_encrypted
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.fingerprints.model import Gap
 from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext
@@ -100,10 +101,11 @@ class BackupRequest:
 
 @dataclass(frozen=True, slots=True)
 class BackupResult:
-    """Holds the manifest of a stored backup, and the warnings for the user."""
+    """Holds the manifest of a stored backup, the warnings for the user, and what the backup lacks."""
 
     backup: Backup
     warnings: Sequence[Text]
+    gaps: Sequence[Gap]
 
 
 class _Checked(NamedTuple):
@@ -178,8 +180,10 @@ def _attempt_backup(
                 "the command wrote nothing", Reason.PROGRAM, advice="it must write the backup to its standard output"
             )
         fingerprint_parts = outline_parts = 0
+        gaps: Sequence[Gap] = ()
         if output.dump is not None:
             assert output.dump.fingerprints is not None
+            gaps = output.dump.fingerprints.gaps
             fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
             # An outline lets a restore skip parts, so one part needs none. With `unread_at`, it is incomplete, because
             # some statement could not be assigned to a table.
@@ -211,7 +215,7 @@ def _attempt_backup(
             **parts._asdict(),
         )
         store.commit(backup, setup)
-    return BackupResult(backup, warnings)
+    return BackupResult(backup, warnings, gaps)
 
 
 def _choose_server(context: JobContext, catalog: ArchiveCatalog, kind: BackupKind) -> tuple[Address, Login]:

@@ -31,12 +31,16 @@ def binlog_filter_warnings(source: SourceVariables | None) -> Iterator[str]:
         )
 
 
-def float_warnings(server: Queries) -> Iterator[str]:
-    """Yield the warning for a server that has loaded a dump which Kingbus did not take."""
+def refuse_rounded_floats(server: Queries) -> None:
+    """Raise OperationError if a server that has loaded another tool's dump has a FLOAT column without a scale."""
     rows = server.query(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
-        f"WHERE DATA_TYPE = 'float' AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) ORDER BY 1"
+        f"WHERE DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) ORDER BY 1"
     )
     if rows:
-        names = list_some([str(name) for (name,) in rows])
-        yield f"Warning: mysqldump and mariadb-dump round FLOAT values to six digits, as in {names}."
+        raise OperationError(
+            f"the server is at the target, but {list_some([str(name) for (name,) in rows])} may differ from the source",
+            Reason.DIFFERS,
+            cause="mysqldump and mariadb-dump round FLOAT values to six digits",
+            advice="To finish the restore with these values, run this again with --accept-differences",
+        )

@@ -291,7 +291,7 @@ class DataChooser:
             self._session,
             wanted,
             skipped,
-            accept_partial=request.accept_differences,
+            accept_differences=request.accept_differences,
             offers_files=request.onward is None,
         )
         needs_some_tables = bool(request.tables) or request.onward is not None

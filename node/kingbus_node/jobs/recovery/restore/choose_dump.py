@@ -56,24 +56,24 @@ def choose_dump(
     wanted: str | None,
     skipped: Collection[str],
     *,
-    accept_partial: bool,
+    accept_differences: bool,
     clone_login: Login | None,
     offers_files: bool = True,
 ) -> tuple[SqlDump | StoredClone, ReplayStart]:
     """Return the backup to load, and the start of its replay. For a clone, that is the earliest possible start.
 
     `wanted` is a backup's id or a file's name. With None, the newest backup is chosen that leads to the target and has
-    none of the `skipped` GTIDs. `accept_partial` allows a file that has only some databases. `clone_login` is the login
-    for a server that has a clone's accounts; with None, no clone is chosen. `offers_files` says whether the command has
-    ``--backup FILE``, which an error may then advise. Raises OperationError and StoreError.
+    none of the `skipped` GTIDs. `accept_differences` allows a `wanted` one that is known to lack data. `clone_login` is
+    the login for a server that has a clone's accounts; with None, no clone is chosen. `offers_files` says whether the
+    command has ``--backup FILE``, which an error may then advise. Raises OperationError and StoreError.
     """
     if wanted is not None and not is_backup_id(wanted):
-        return _from_file(restore, session, wanted, skipped, accept_partial=accept_partial)
+        return _from_file(restore, session, wanted, skipped, accept_partial=accept_differences)
 
     newest_state = cache(partial(_newest_state, restore))
 
     def check_origin(backup: Backup) -> None:
-        """Refuse a backup of a replica that differs from the source, or only warn if the user has named it."""
+        """Refuse a backup of a replica that differs from the source, unless the user has accepted that."""
         # The backup is of the source, or its manifest does not identify its server.
         if not is_of_replica(backup, restore.state):
             return
@@ -83,10 +83,9 @@ def choose_dump(
         problem = f"backup {backup.id} is of {backup.server}, which differs from the source, so it may have wrong rows"
         if wanted is None:
             session.observer.note_once(f"Skipping the backups of {backup.server}, which differs from the source.")
-            raise OperationError(
-                problem, Reason.BACKUP, advice=f"A restore loads it with --backup {shell_words(backup.id)}"
-            )
-        session.observer.note_once(f"Warning: {problem}.")
+        if wanted is None or not accept_differences:
+            advice = f"A restore loads it with --backup {shell_words(backup.id)} --accept-differences"
+            raise OperationError(problem, Reason.BACKUP, advice=advice)
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         """Return where the replay starts on a backup, or raise the OperationError that says why it does not fit."""
@@ -149,8 +148,15 @@ def _from_file(
     if () < file.version < (8,):
         check_series(session, name, file.version, Reason.BACKUP)
     start = _start(restore, file.gtids, name, skipped)
-    _check_contents(session, file, accept_partial=accept_partial)
-    kind = PartialDump if file.partial else SqlDump
+    lack = _find_lack(session, file)
+    if lack and not accept_partial:
+        raise OperationError(
+            f"{file.path} is a partial dump: it {lack}. The server would have all of the source's GTIDs, but only some "
+            "of its data",
+            Reason.BACKUP,
+            advice="Use a full dump, or to restore only that part, add --accept-differences",
+        )
+    kind = PartialDump if lack else SqlDump
     return kind(file.path.name, file.size, None, file.chunks, file.version), start
 
 
@@ -209,27 +215,12 @@ def _does_not_lead_there(backup: Backup) -> OperationError:
     )
 
 
-def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool) -> None:
-    """Refuse a partial dump, whose GTIDs claim all of its server's data, and warn of one that may be partial.
-
-    `file.partial` is a phrase that says what the dump lacks, or ''. `omitted_options` are those of --routines and
-    --events that it shows no sign of. `accept_partial` is ``--accept-differences``.
-    """
-    if file.partial and not accept_partial:
-        raise OperationError(
-            f"{file.path} is a partial dump: it {file.partial}. The server would have all of the source's GTIDs, but "
-            "only some of its data",
-            Reason.BACKUP,
-            advice="Use a full dump, or to restore only that part, add --accept-differences",
-        )
-    if file.partial:
-        session.observer.note(f"Warning: {file.path} is a partial dump: it {file.partial}.")
+def _find_lack(session: DbaSession, file: DumpFile) -> str:
+    """Return a phrase that says what a dump lacks, although its GTIDs claim all of its server's data, or ''."""
     # Older servers keep stored programs in tables of the database mysql, which every full dump has.
-    if file.omitted_options and (file.partial or session.dialect.has_data_dictionary):
-        session.observer.note(
-            f"Warning: {file.path} seems to have been taken without {' and '.join(file.omitted_options)}, so it lacks "
-            "any that the source had."
-        )
+    if not file.partial and file.omitted_options and session.dialect.has_data_dictionary:
+        return f"was taken without {' and '.join(file.omitted_options)}"
+    return file.partial
 
 
 def _start(

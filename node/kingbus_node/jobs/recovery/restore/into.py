@@ -44,12 +44,12 @@ from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.jobs.copies.same_behaviour import SameBehaviour
 from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
 from kingbus_node.jobs.copies.source_setup import source_runs_events
-from kingbus_node.jobs.recovery.restore.caveats import refuse_binlog_filters
+from kingbus_node.jobs.recovery.restore.caveats import refuse_binlog_filters, refuse_rounded_floats
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
 from kingbus_node.jobs.recovery.restore.made_up_rows import refuse_made_up_rows
-from kingbus_node.jobs.recovery.restore.notes import load_warnings, server_notes
+from kingbus_node.jobs.recovery.restore.notes import server_notes
 from kingbus_node.jobs.recovery.restore.plan import (
     ChangingPlan,
     ClonePlan,
@@ -472,10 +472,11 @@ class RestoreInto:
         # On a spare, ``backup verify`` compares the rows, and ``binlogs undo`` has checked the tables that it reads.
         if not (plan.request.accept_differences or plan.request.spare):
             refuse_made_up_rows(restore, session, plan, record)
+            if record.backup and not is_backup_id(record.backup):
+                refuse_rounded_floats(session)
         notes: list[Text] = []
         notes += FillReport.read(session).lines()
         notes += restore_events(restore, session, record, session.tick)
-        notes += load_warnings(session, record)
         notes += self._finish_tables(plan)
         notes += server_notes(restore, session, plan)
         if at_target is not None:

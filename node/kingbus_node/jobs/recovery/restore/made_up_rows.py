@@ -46,7 +46,7 @@ def refuse_made_up_rows(restore: Restore, session: DbaSession, plan: RestorePlan
         raise OperationError(
             f"{session.address} is at the target, but {describe(present)} may differ from the source",
             Reason.DIFFERS,
-            cause="each server makes up its own values for such an ALTER TABLE, as for AUTO_INCREMENT or UUID()",
+            cause="each server makes up its own values for such a statement, as for AUTO_INCREMENT or UUID()",
             advice=Message(
                 "To finish the restore with these values, run this again with --accept-differences. A backup from "
                 "after that statement has the source's values, and ",
@@ -64,7 +64,7 @@ def find_made_up_rows(log: Restore, start: ReplayStart, skipped: Collection[str]
 
 
 def describe(found: MadeUp) -> str:
-    return list_some([f"{table if all(table) else 'any table'} (altered by {name})" for table, name in found.items()])
+    return list_some([f"{table if all(table) else 'any table'} (changed by {name})" for table, name in found.items()])
 
 
 def _is_after(change: SchemaChange, gtids: ExecutedSet, position: FilePosition | None) -> bool:

@@ -2,22 +2,14 @@
 
 from collections.abc import Iterator
 
-from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.dbserver.dba.databases import prepared_xa
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.skipped import skipped_earlier
-from kingbus_node.jobs.recovery.restore.caveats import binlog_filter_warnings, float_warnings
+from kingbus_node.jobs.recovery.restore.caveats import binlog_filter_warnings
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan
-from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.problems import Text
-
-
-def load_warnings(session: DbaSession, record: RestoreJournal) -> Iterator[Text]:
-    """Yield a warning if the user's own dump file may have given other rows than the source had."""
-    if record.backup and not is_backup_id(record.backup):
-        yield from float_warnings(session)
 
 
 def server_notes(restore: Restore, session: DbaSession, plan: RestorePlan) -> Iterator[Text]:

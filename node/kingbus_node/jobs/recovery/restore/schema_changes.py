@@ -1,4 +1,4 @@
-"""Finds the statements that may change the schema in a restore's log."""
+"""Finds the statements that may change the schema, or make up values, in a restore's log."""
 
 import contextlib
 import re
@@ -11,7 +11,7 @@ from kingbus_node.binlog.changed_tables import MAX_STATEMENT
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType
 from kingbus_node.binlog.event import Query
-from kingbus_node.binlog.made_up_values import SAFE_VERBS
+from kingbus_node.binlog.made_up_values import MAY_BE_UNREPEATABLE, SAFE_VERBS
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statement_kind import DEFINING, statement_kind
@@ -61,7 +61,7 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
             gtids = np.flatnonzero(np.isin(view.types, GTID_EVENTS))
             for row, change in _statements(view):
                 verb = statement_kind(change.text, change.sql_mode).verb
-                if verb in DEFINING or verb not in SAFE_VERBS:
+                if verb in DEFINING or verb not in SAFE_VERBS or MAY_BE_UNREPEATABLE.search(change.text):
                     earlier = int(np.searchsorted(gtids, row))
                     # The statement's GTID event is the last one before it, which may be in an earlier block.
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid

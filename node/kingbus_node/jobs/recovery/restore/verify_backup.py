@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -10,11 +10,13 @@ from typing import Final
 
 from kingbus_node.archive.backups import BackupStore, new_backup_id, part_names
 from kingbus_node.archive.format import KeysError, ObjectError
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import activate_accounts
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -40,9 +42,11 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.server_text import without_keys
 from kingbus_node.util.startup import free_large_buffers
+from kingbus_node.util.suggestions import shell_words
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
 _NO_RESULT: Final = (Reason.INTERRUPTED, Reason.NOT_EMPTY)  # no fault of the backup
+_BROKEN: Final = (BackupState.DAMAGED, BackupState.DIVERGED, BackupState.NO_BINLOGS)
 _READERS: Final = 4  # connections
 _SHOWN: Final = 3  # differences in a record, which status shows
 
@@ -90,13 +94,22 @@ def verify_backup(
             contextlib.closing(chain.restore),
             contextlib.closing(log_in(logins, request.server, observer, "--defaults-file", Job.FILL)) as session,
         ):
-            for item in listed:
-                # A user who has named no backup expects the newest one to be verified.
-                if request.backup is None and item.id > chain.last.id and item.problem:
-                    observer.note(Message(f"Warning: the newer backup {item.id} is left out: ", item.problem, "."))
+            if request.backup is None:
+                _check_newer_backups(listed, chain, observer)
             verifier = _Verifier(chain, session, context.cluster.managed_servers(), logins[-1], request.connections)
             show_plan(chain, verifier.plan)
             return None if context.dry_run else verifier.run(config.serve, request.listen, directory)
+
+
+def _check_newer_backups(listed: Sequence[ListedBackup], chain: BackupChain, observer: Observer) -> None:
+    """Refuse to verify an older backup in place of a newer one that is damaged, or that no binlogs continue."""
+    for item in listed:
+        if item.id <= chain.last.id or not item.problem:
+            continue
+        if item.state in _BROKEN:
+            advice = f"Take a new backup. To verify the older one, add --backup {shell_words(chain.first.id)}"
+            raise OperationError(f"backup {item.id} is unusable", Reason.BACKUP, cause=item.problem, advice=advice)
+        observer.note(Message(f"The newer backup {item.id} is left out: ", item.problem, "."))
 
 
 class _Verifier:

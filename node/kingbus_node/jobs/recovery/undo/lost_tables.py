@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
 from kingbus_node.dbserver.dba.sql_dump.programs import Program, Trigger, read_trigger
@@ -16,6 +17,7 @@ from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.dba.sql_dump.tables import read_table as read_dumped_table
 from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
+from kingbus_node.dbserver.fingerprints.model import Gap
 from kingbus_node.jobs.recovery.inversion.removals import Removal
 from kingbus_node.jobs.recovery.undo.original import OriginalTransaction
 from kingbus_node.util.sql_syntax import unquote
@@ -75,6 +77,10 @@ class LostTable:
         return text
 
 
+def _refuse_gap(gap: Gap) -> None:
+    raise OperationError(gap.text, Reason.PRIVILEGES)
+
+
 def read_lost_tables(spare: DbaSession, original: OriginalTransaction, names: Iterable[TableName]) -> list[LostTable]:
     """Describe those of the tables that exist, before the removal `original`. Raises OperationError and ServerError."""
 
@@ -85,7 +91,7 @@ def read_lost_tables(spare: DbaSession, original: OriginalTransaction, names: It
     removal = original.transaction.removal
     assert removal is not None
     with closing(connect()) as session:
-        exact = ExactDefinitions(session, connect, spare.observer.note)
+        exact = ExactDefinitions(session, connect, _refuse_gap)
         for name in names:
             # A statement such as DROP TABLE IF EXISTS can name a table that did not exist.
             if (definition := read_table(spare, name)) is None:

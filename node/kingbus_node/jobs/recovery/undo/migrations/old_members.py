@@ -140,7 +140,7 @@ class OldMembers:
             closing(await_target(context, target, Path(directory) / "log")) as restore,
         ):
             dump, start = choose_dump(
-                restore, source, None, (), accept_partial=False, clone_login=None, offers_files=False
+                restore, source, None, (), accept_differences=False, clone_login=None, offers_files=False
             )
             assert isinstance(dump, SqlDump)
             for statement in DumpContents(dump, source.tick).definitions():

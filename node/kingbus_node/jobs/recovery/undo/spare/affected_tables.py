@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.withheld import Account
+from kingbus_node.binlog.made_up_values import UNREPEATABLE
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.binlog.walk import Transaction
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS, SYSTEM_SCHEMAS_SQL
@@ -24,8 +25,6 @@ from kingbus_node.jobs.recovery.undo.spare.definers import trigger_definer
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
 
-_UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
-"""Only the first MiB of a statement is searched for these functions."""
 _PROGRAMS: Final = (
     "SELECT ROUTINE_TYPE, ROUTINE_SCHEMA, ROUTINE_NAME FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA",
     "SELECT 'TRIGGER', TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA",
@@ -151,7 +150,7 @@ class AffectedTableFinder:
         rows.
         """
         sql = SqlText(statement.text, statement)
-        if function := next((name for name in _UNREPEATABLE if sql.shows(name, "(")), None):
+        if function := next((name for name in UNREPEATABLE if sql.shows(name, "(")), None):
             reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
             raise original.transaction.cannot_undo(Obstacle.STATEMENT, reason)
         # RAND() repeats its numbers, because the binlog has its seed. But the rows may get them in another order.
