@@ -22,6 +22,7 @@ class Database(Shop):
     def __init__(self, stage: Sandbox, directory: Path, image: str, store: ObjectStore) -> None:
         stage.name = "shop"
         super().__init__(stage, directory)
+        self.store = store
         self.application = Application(stage, "ledger")
         self.application.ledger.pause = 0.1
         address = environment("E2E_ADDRESS")
