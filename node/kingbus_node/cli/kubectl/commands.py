@@ -103,7 +103,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "source rejoin --rebuild": Needs(node=True, job=True, client=True, as_administrator=True),
     "source rejoin --rewind": Needs(node=True, job=True, as_administrator=True),
     "source restore-accounts": Needs(spec=True, restores_accounts=True, as_administrator=True),
-    "users": Needs(spec=True),
+    "users": Needs(spec=True, as_administrator=True),
 }
 """A row is for a group, a command, or a command with one of its flags. The first that fits counts."""
 
