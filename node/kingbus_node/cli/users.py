@@ -103,6 +103,7 @@ def users() -> None:
     is_flag=True,
     help="If the user already exists, change the options that this command line names. The others stay.",
 )
+@click.option("--force", is_flag=True, help="Do not check that each --exclude matches a table on the source.")
 @directory_option
 @defaults_file_option
 @_dry_run_option
@@ -125,12 +126,13 @@ def add_user(
     keep_table_ids: bool | None,
     password_file: Path | None,
     replace: bool,
+    force: bool,
     form: Format,
 ) -> None:
     """Add a user with which a replica or CDC tool logs in to the Kingbus nodes.
 
     The command tests the login on each node, and prints where the password is stored. With --query-as, it also creates
-    an account on the source, and only then needs an administrator's login there. Run it again to finish after an
+    an account on the source. That and --exclude need an administrator's login there. Run it again to finish after an
     interruption, or to extend that account's privileges to new tables.
     """
     with needs_node_extra():
@@ -159,7 +161,7 @@ def add_user(
         widens=widen,
         has_no_filter=no_filter,
     )
-    request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
+    request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace, force)
     with job.running("the source") as context:
         place = changes.add_user(context, request)
     if not job.dry_run:

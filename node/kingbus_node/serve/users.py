@@ -199,10 +199,10 @@ def filter_warnings(accounts: Mapping[str, User]) -> list[str]:
     return [f"user {name!r}: is not in {_LIST}, so it receives all tables. List it there" for name in unlisted]
 
 
-def filter_mistakes(accounts: Mapping[str, User]) -> list[str]:
-    """Return a sentence for each user that can read nothing, because its table filter has a mistake."""
+def filter_mistakes(accounts: Mapping[str, User]) -> dict[str, str]:
+    """Return a sentence for each user whose table filter has a mistake. The node still starts for the others."""
     mistakes = {name: user.tables.find_mistake() for name, user in accounts.items() if user.tables}
-    return [f"user {name!r} can read nothing: {mistake}" for name, mistake in mistakes.items() if mistake]
+    return {name: f"user {name!r} cannot log in: {mistake}" for name, mistake in mistakes.items() if mistake}
 
 
 def plaintext_password(path: Path, user: str) -> str | None:
@@ -263,9 +263,6 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
 
 def _add_stream_options(account: User, where: Callable[[str], str], item: Mapping[str, object]) -> None:
     account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
-    if account.tables and account.tables.find_mistake():  # the file stays valid, so that the node starts for the others
-        account.privileges = frozenset()
-        account.query_as = None
     uncompress = item.get("uncompress_events", False)
     account.uncompress_events = _parse_boolean(where("uncompress_events"), account.user, uncompress)
     account.keep_table_ids = _parse_boolean(where("keep_table_ids"), account.user, item.get("keep_table_ids", False))
@@ -558,6 +555,7 @@ class Users:
         self._log_warnings = log_warnings
         self._files = [path]
         self._accounts: dict[str, User] = {}
+        self._mistakes: Mapping[str, str] = {}  # see `filter_mistakes`
         self._unchanged: set[str] = set()  # the users that stay while the files are invalid
         self._loaded = ReloadingFile(
             self._files,
@@ -571,7 +569,9 @@ class Users:
 
     def find(self, user: str) -> User | None:
         accounts, _ = self._loaded.get()
-        return None if self._loaded.problem() and user not in self._unchanged else accounts.get(user)
+        if user in self._mistakes or (self._loaded.problem() and user not in self._unchanged):
+            return None
+        return accounts.get(user)
 
     def table_filters(self) -> dict[str, TableFilter]:
         """Return the table filter of each user that has one."""
@@ -579,8 +579,8 @@ class Users:
         return {name: user.tables for name, user in accounts.items() if user.tables is not None}
 
     def problem(self) -> str:
-        """Return why the current files could not be loaded, or "" if they were loaded."""
-        return self._loaded.problem()
+        """Return why the current files, or one of their users, could not be loaded; or else ""."""
+        return self._loaded.problem() or next(iter(self._mistakes.values()), "")
 
     def decoy(self, user: str, key: bytes) -> Account:
         """Return a fake account for an unknown user, so that a failed login does not reveal which users exist.
@@ -603,9 +603,10 @@ class Users:
             self._unchanged = _unchanged_users(self._path, self._accounts) if self._accounts else set()
             raise
         self._files[:] = [*files, *(companion for file in files[1:] for companion in companions(file))]
+        known = {*self._mistakes.values(), *filter_warnings(self._accounts)}
+        self._mistakes = filter_mistakes(accounts)
         if self._log_warnings:
-            known = {*filter_mistakes(self._accounts), *filter_warnings(self._accounts)}
-            for warning in (*filter_mistakes(accounts), *filter_warnings(accounts)):
+            for warning in (*self._mistakes.values(), *filter_warnings(accounts)):
                 if warning not in known:
                     logger.warning("%s: %s", self._path, warning)
         for user, account in accounts.items():

@@ -150,6 +150,9 @@ def test_users_in_a_cluster_with_failover(pool, tmp_path, shells):
     (shell.directory / "theirs").write_text("their-password\r\n")
     add = "kingbus users add source --include 'shop.*' --exclude 'shop.card_*' --query-as cdc"  # the source has TLS
 
+    for misspelt in ("shpo.card_*", "Shop.card_*", "shop.crad_*"):
+        assert "matches no table" in refused(reader, f"kingbus users add other --exclude '{misspelt}'")
+    reader.type("kingbus users add other --exclude 'shop.later_*' --force --dry-run")
     assert "already exists" in refused(reader, "kingbus users add other --query-as theirs")
     theirs = "kingbus users add other --query-as theirs --query-as-password-file theirs --include"
     assert "can read shop.*" in refused(reader, f"{theirs} shop.orders")

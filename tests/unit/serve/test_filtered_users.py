@@ -116,12 +116,13 @@ def test_replication_user_receives_the_binlogs_unchanged(tmp_path):
     assert replication_user(write(tmp_path, {"users.yaml": text + "- {user: c, password: x}"})) == "c"
 
 
-def test_user_whose_filter_has_a_mistake_can_read_nothing_and_that_is_logged_once(tmp_path, caplog):
+def test_user_whose_filter_has_a_mistake_cannot_log_in_and_that_is_logged_once(tmp_path, caplog):
     text = "- {user: repl, password: x}\n- {user: a, password: x, tables: {exclude: [hr.%]}}\n"
     write(tmp_path, {"users.yaml": text})
     workers = [Users(tmp_path, log_warnings=first) for first in (True, False)]
     write(tmp_path, {"users.yaml": text + "- {user: b, password: x, tables: {exclude: [hr.%]}}"})
     for users in workers:
-        assert [bool(users.find(name).privileges) for name in ("repl", "a", "b")] == [True, False, False]
+        assert [bool(users.find(name)) for name in ("repl", "a", "b")] == [True, False, False]
+        assert "'hr.%' is no wildcard" in users.problem()
     logged = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert [line.split(": ")[1] for line in logged] == [f"user '{user}' can read nothing" for user in "ab"]
+    assert [line.split(": ")[1] for line in logged] == [f"user '{user}' cannot log in" for user in "ab"]

@@ -149,7 +149,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
         accounts, _ = users.load_users(path)
         findings.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
         findings.warnings += users.filter_warnings(accounts)
-        findings.problems += [f"serve.users_file: {mistake}" for mistake in users.filter_mistakes(accounts)]
+        findings.problems += [f"serve.users_file: {mistake}" for mistake in users.filter_mistakes(accounts).values()]
         findings.filters = {name: user.tables for name, user in accounts.items()}
         if not accounts:
             findings.warnings.append(f"serve.users_file: {path} has no users, so no replica can log in")

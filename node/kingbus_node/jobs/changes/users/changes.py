@@ -14,7 +14,10 @@ from urllib.parse import quote
 
 from kingbus_node.api.connection import RefusedError
 from kingbus_node.api.replicas import Replica
+from kingbus_node.binlog.table_names import TablePattern
+from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.facts.table_lists import read_table_names
 from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
@@ -46,6 +49,7 @@ class AddUserRequest:
     password_file: Path | None = None
     account_password_file: Path | None = None
     replace: bool = False
+    force: bool = False  # an excluded table need not exist
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +124,8 @@ class _UsersChange:
         begun = self._files.recall(record)
         if options.tables and (mistake := options.tables.find_mistake()):
             raise OperationError(mistake, Reason.REQUEST)
+        if request.options.exclude and not request.force:
+            self._check_exclusions(request.options.exclude)
         if name in users.users:
             self._check_change(request, options, given)
             file = users.password_file(name)
@@ -144,6 +150,24 @@ class _UsersChange:
             self._files.remember(record, None)
             self._check_result(name, options, password)
         return self._files.place(file or users.list_file)
+
+    def _check_exclusions(self, patterns: Sequence[str]) -> None:
+        """Refuse a pattern that matches none of the source's tables, because a misspelt one would hide nothing."""
+        try:
+            with self._source() as (source, _):
+                session = source.session
+                names = [name for one in list_databases(session) for name in read_table_names(session, one)]
+                ignore_case = source.variables["lower_case_table_names"] != "0"
+        except OperationError as error:
+            problem = "cannot check that the excluded tables exist"
+            raise OperationError(problem, error.reason, cause=error, advice="To skip that, add --force") from error
+        for pattern in patterns:
+            if not any(map(TablePattern.parse(pattern, ignore_case=ignore_case).may_match, names)):
+                raise OperationError(
+                    f"{pattern!r} matches no table on {session.address}, so it would hide nothing. Nothing was changed",
+                    Reason.REQUEST,
+                    advice="Check its spelling and letter case, or for a table that is still to come, add --force",
+                )
 
     def _check_change(self, request: AddUserRequest, wanted: UserOptions, password: bytes | None) -> None:
         """Refuse to give an existing user another `password` or account, or other options without ``--replace``.
@@ -290,7 +314,7 @@ class _UsersChange:
         )
 
     def _disconnect(self, name: str) -> None:
-        """End the removed user's binlog connections, which a node of an earlier release would keep open."""
+        """End the removed user's binlog connections at once. The nodes would take some seconds."""
         self._status = self._client.status()
         for reader in self._readers(name, connected=True):
             with contextlib.suppress(RefusedError):  # its node has ended it meanwhile
