@@ -126,7 +126,7 @@ def test_backup_with_a_gap_is_stored_but_does_not_pass_for_whole(site: Site) -> 
     finally:
         site.source.sql("DROP TABLE sys.notes")
     assert (result.exception.exit_code, "sys.notes" in result.exception.message) == (3, True)
-    assert json.loads(result.stdout)["id"] in site.listed()
+    assert site.listed()[json.loads(result.stdout)["id"]]["state"] == "unloadable"  # so a prune does not count it
     (difference,) = site.verify()["differences"]
     assert "the dump lacks sys.notes" in difference
 

@@ -16,6 +16,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
+from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.filtered_replicas import find_doubt, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare
@@ -214,8 +215,19 @@ def _attempt_backup(
             server_clock=after.clock,
             **parts._asdict(),
         )
+        if gaps:  # first, so that it never counts as usable
+            store.add_verification(_failed_verification(backup, gaps))
         store.commit(backup, setup)
     return BackupResult(backup, warnings, gaps)
+
+
+def _failed_verification(backup: Backup, gaps: Sequence[Gap]) -> VerificationRecord:
+    """Return what ``backup verify`` would record. Restores then prefer other backups, and a prune keeps those."""
+    problem = "; ".join(gap.text for gap in gaps)
+    outcome = VerificationOutcome.UNLOADABLE
+    return VerificationRecord(
+        new_backup_id(backup.finished), backup.id, backup.id, outcome, backup.finished, "", backup.archive, problem
+    )
 
 
 def _choose_server(context: JobContext, catalog: ArchiveCatalog, kind: BackupKind) -> tuple[Address, Login]:
