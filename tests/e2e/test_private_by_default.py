@@ -38,9 +38,8 @@ def test_markers_reach_only_the_readers_and_roles_that_were_given_them(database:
     )
     database.kubectl("create", "job", "backup", "--from=cronjob/shop-backup")
     database.kubectl("wait", "job/backup", "--for=condition=Complete", "--timeout=170s")
-    database.shell.run("kubectl kingbus users add cdc --query-as cdc")
-    database.shell.run("kubectl kingbus users add few --include my_shop.orders --query-as few")
-    database.wait_settled()
+    add_user(database, "cdc --query-as cdc")
+    add_user(database, "few --exclude my_shop.cards --query-as few")
 
     found = {user: [marker in binlog_for(database, user) for marker in (ROW, HASH)] for user in ("repl", "cdc", "few")}
     assert found == {"repl": [True, True], "cdc": [True, False], "few": [False, False]}
@@ -56,6 +55,14 @@ def test_markers_reach_only_the_readers_and_roles_that_were_given_them(database:
     assert [text for text in (ROW, "Dump completed", PASSWORD, *passwords) if text in stored] == [ROW, "Dump completed"]
 
     end_pooled_session(database)
+
+
+def add_user(database: Database, arguments: str) -> None:
+    """Follow the command's advice to upgrade the release, whose spec it may not change itself."""
+    command = f"kubectl kingbus users add {arguments}"
+    (upgrade,) = re.findall("`(helm upgrade .*?)`", database.shell.run(f"! {command} 2>&1"))
+    database.shell.run(upgrade)
+    database.shell.run(command)
 
 
 def secret_values(database: Database) -> list[str]:
@@ -94,6 +101,10 @@ def undo_with_a_conflict(database: Database) -> str:
     database.sql(SOURCE, "ALTER TABLE my_shop.cards ADD holder INT UNIQUE", "UPDATE my_shop.cards SET holder = 1")
     gtid = re.sub(r":\d+-", ":", database.sql(SOURCE, "DELETE FROM my_shop.cards", "SELECT @@gtid_executed"))
     database.sql(SOURCE, "INSERT INTO my_shop.cards VALUES ('another', 1)")
+    database.sql(SOURCE, "FLUSH BINARY LOGS", "INSERT INTO my_shop.orders VALUES (1)")
+    newest = database.sql(SOURCE, "SHOW BINARY LOG STATUS").split()[0]
+    purge = f"kubectl kingbus binlogs purge --to {newest} --yes || true"  # only a Job can read the mistake then
+    database.stage.wait(lambda: re.search(f"Oldest left +{newest}", database.shell.run(purge)), "the archive")
     output = database.shell.run(f"kubectl kingbus binlogs undo {gtid} --yes 2>&1 || [ $? = 4 ]")
     assert "Started the Job" in output
     assert "conflict" in output
