@@ -21,7 +21,7 @@ import numpy.typing as npt
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_PACKET, Buffer
 from kingbus_node.binlog.scan import CONTINUATION, EVENT_AT, OFFSET_MASK, PACKET_HEADER, Ints, Offsets, packet_lengths
-from kingbus_node.util.crc import combine, crc32
+from kingbus_node.util.crc import crc32, crc32_combine
 
 VALID_CRC: Final = 0x2144DF1C
 """`crc32` of any bytes followed by their own CRC32, little endian. (Inverted: the residue, 0xdebb20e3.)"""
@@ -85,11 +85,8 @@ def crc_assuming_valid(
 
     `at` has the ascending offsets of adjacent packets, each with `prefix` bytes followed by one whole event. Events in
     packets of `min_skip` bytes or more are not read. So this computes the CRC of verified events cheaply, or verifies
-    them against a known CRC. Raises ValueError if a packet is shorter than `prefix`, and RuntimeError without
-    `combine`.
+    them against a known CRC. Raises ValueError if a packet is shorter than `prefix`.
     """
-    if combine is None:
-        raise RuntimeError("expected ISA-L, which can combine checksums: only zlib is installed")
     ends = np.append(at[1:], end)
     sizes = ends - at
     if len(at) and int(sizes.min()) < prefix:
@@ -98,7 +95,7 @@ def crc_assuming_valid(
     done = int(at[0]) if len(at) else end
     skipped = np.flatnonzero(sizes >= min_skip)
     for start, stop in zip(at[skipped].tolist(), ends[skipped].tolist(), strict=True):
-        crc = combine(crc32(view[done : start + prefix], crc), VALID_CRC, stop - start - prefix)
+        crc = crc32_combine(crc32(view[done : start + prefix], crc), VALID_CRC, stop - start - prefix)
         done = stop
     return crc32(view[done:end], crc)
 

@@ -9,9 +9,8 @@ from typing import Final
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, EventType
 from kingbus_node.binlog.filtering.events import Event, head_of, with_start
 from kingbus_node.binlog.rows import ROW_EVENTS
-from kingbus_node.binlog.stream import CHUNK
 from kingbus_node.binlog.table_map import TABLE_ID
-from kingbus_node.util.crc import combine, crc32
+from kingbus_node.util.crc import crc32, crc32_combine
 
 ID_BYTES: Final = TABLE_ID.stop - TABLE_ID.start
 MAX_ID: Final = (1 << 8 * ID_BYTES) - 1
@@ -45,9 +44,4 @@ def checksum_change(flipped: int, event_size: int) -> int:
     following = event_size - TABLE_ID.stop - CHECKSUM_LENGTH
     changed = crc32(flipped.to_bytes(ID_BYTES, "little"))
     unchanged = crc32(bytes(ID_BYTES))
-    if combine is not None:
-        return combine(changed ^ unchanged, 0, following)
-    for start in range(0, following, CHUNK):
-        zeros = bytes(min(CHUNK, following - start))
-        changed, unchanged = crc32(zeros, changed), crc32(zeros, unchanged)
-    return changed ^ unchanged
+    return crc32_combine(changed ^ unchanged, 0, following)

@@ -27,7 +27,7 @@ import numpy.typing as npt
 from kingbus_node.binlog.checksum import crc_assuming_valid
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.util.crc import combine, crc32
+from kingbus_node.util.crc import crc32
 
 type Json = str | int | float | bool | list[Json] | dict[str, Json] | None
 type Packets = npt.NDArray[np.uint32]
@@ -296,7 +296,7 @@ def prepare(entry: Entry) -> Encoded:
             f"expected at most {MAX_META} and {MAX_PAYLOAD}"
         )
     crc = crc32(table, crc32(meta))
-    if entry.crcs_verified and combine is not None:
+    if entry.crcs_verified:
         crc = crc_assuming_valid(
             entry.payload, entry.packets.astype(np.int64), len(entry.payload), crc, min_skip=_BIG_EVENT
         )

@@ -5,18 +5,9 @@ carry-less multiplication and reaches 10 to 50 GB/s, where zlib reaches 2 to 4 (
 more than a few KiB, and both give the same results.
 """
 
-from collections.abc import Callable
-
-combine: Callable[[int, int, int], int] | None
-"""``combine(crc32(a), crc32(b), len(b))`` returns ``crc32(a + b)`` in under a microsecond. None without ISA-L."""
-
 try:
     from isal.isal_zlib import crc32, crc32_combine
 except ImportError:  # a platform without a wheel, or a CLI-only install, where speed does not matter
-    from zlib import crc32
+    from zlib import crc32, crc32_combine
 
-    combine = None
-else:
-    combine = crc32_combine
-
-__all__ = ["combine", "crc32"]
+__all__ = ["crc32", "crc32_combine"]

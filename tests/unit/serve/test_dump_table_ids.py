@@ -190,13 +190,6 @@ def test_checksum_is_corrected_in_a_later_block_or_packet(sources, event_size, c
     assert tables_written(without_prefix(events) if client is SEMI_SYNC else events) == ["orders", "items", "items"]
 
 
-def test_checksum_changes_alike_without_isal(monkeypatch):
-    sizes = (29, 1000, 3 << 20)
-    expected = [table_ids.checksum_change(1 << 16, size) for size in sizes]
-    monkeypatch.setattr(table_ids, "combine", None)
-    assert [table_ids.checksum_change.__wrapped__(1 << 16, size) for size in sizes] == expected
-
-
 @pytest.mark.parametrize("pack", [None, payload], ids=["plain", "compressed"])
 @pytest.mark.parametrize("client", [UNKNOWN, FILTERED, UNCOMPRESSED, SEMI_SYNC])
 def test_reader_at_the_end_of_the_log_gets_fresh_ids(sources, client, pack):

@@ -24,8 +24,7 @@ def test_crc32_matches_zlib_whole_and_incrementally(data: bytes, cut: int, start
 
 @given(st.binary(max_size=600), st.integers(0, 600))
 def test_combine_gives_the_crc_of_the_concatenation(data: bytes, cut: int) -> None:
-    assert crc.combine is not None
-    assert crc.combine(zlib.crc32(data[:cut]), zlib.crc32(data[cut:]), len(data[cut:])) == zlib.crc32(data)
+    assert crc.crc32_combine(zlib.crc32(data[:cut]), zlib.crc32(data[cut:]), len(data[cut:])) == zlib.crc32(data)
 
 
 @pytest.mark.parametrize("size", [65_536, 200_000, 16_777_215, 16_777_217])
@@ -39,7 +38,7 @@ def test_crc32_falls_back_to_zlib_without_isal(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setitem(sys.modules, "isal.isal_zlib", None)
     try:
         assert importlib.reload(crc).crc32 is zlib.crc32
-        assert crc.combine is None
+        assert crc.crc32_combine is zlib.crc32_combine
     finally:
         monkeypatch.undo()
         importlib.reload(crc)

@@ -32,7 +32,7 @@ from kingbus_node.binlog.scan import (
 from kingbus_node.dbserver.client.semisync import PREFIX as SEMI_SYNC_PREFIX
 from kingbus_node.dbserver.client.semisync import PrefixStripper
 from kingbus_node.dbserver.errors import Disconnected, DumpError, ServerError, StreamError
-from kingbus_node.util.crc import combine, crc32
+from kingbus_node.util.crc import crc32, crc32_combine
 
 BLOCK: Final = 10 << 20
 """The usual buffer size in bytes: the largest read, plus unfinished data from earlier reads."""
@@ -185,7 +185,7 @@ class Framer:
         """
         crc = self._crc
         self._crc = None
-        if combine is None or (end - self._raw) // len(packets) < EARLY_CRC_FROM:
+        if (end - self._raw) // len(packets) < EARLY_CRC_FROM:
             return False
         rest = self._crc = crc32(self.buffer[end : self._fill])
         if crc is None or int(packets.max()) >= CONTINUATION or is_continued(self.buffer, packets):
@@ -194,7 +194,7 @@ class Framer:
         if int(np.diff(at, append=end).min()) <= self._before:
             return False
         expected = crc_assuming_valid(self.buffer, at, end, prefix=self._before)
-        return combine(expected, rest, self._fill - end) == crc
+        return crc32_combine(expected, rest, self._fill - end) == crc
 
     def check_end(self) -> None:
         """Raise the error that ended the stream, if any: an ERR packet, EOF (at shutdown), or another non-event."""
