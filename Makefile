@@ -142,7 +142,7 @@ test-clients: venv servers ## test every client, including those that must be bu
 	$(PY) -m pytest tests/clients --all-clients --timeout=900 $(ARGS)
 
 .PHONY: test-conda
-test-conda: venv servers ## run `kingbus demo --check` on conda-forge's Python (ARGS="--flavor mariadb")
+test-conda: venv servers ## run `kingbus demo` on conda-forge's Python (ARGS="--flavor mariadb")
 	PYTHONPATH=tests $(PY) -m support.tools.conda_python $(ARGS)
 
 .PHONY: test-pods
@@ -232,9 +232,6 @@ hostile: venv servers ## run malformed sources, clients and API servers against 
 .PHONY: fuzz
 fuzz: venv ## run the property tests with new examples, for longer
 	$(PY) -m pytest tests/unit --hypothesis-profile=fuzz --timeout=0 -m fuzz $(ARGS)
-
-# The former name of test-races.
-test-stumbling: test-races
 
 .PHONY: test-races
 test-races: venv servers $(if $(ARGS),,programs) ## look for races by pausing threads at random (WHO=tests pauses those of the tests)

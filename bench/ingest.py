@@ -159,7 +159,7 @@ def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int
     Return the seconds until that is committed, and the number of events.
     """
     sys.setswitchinterval(0.0005)  # as a node does
-    reader = SourceReader(settings, log, node.leader_term(), ReplicaIdentity(4242, _UUID), check_members=lambda: None)
+    reader = SourceReader(settings, log, node.leader_term(), ReplicaIdentity(4242, _UUID))
     node.add_commit_listener(reader.committed)
 
     def is_done() -> bool:

@@ -33,15 +33,7 @@ from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.filtered_recorder import FilteredRecorder
-from kingbus_node.cluster.options import (
-    AUDIT,
-    MARKED_DUMPS,
-    POSITIONS,
-    REJOIN_KEY,
-    STALL_CAUSES,
-    ClusterOptions,
-    PeerTlsError,
-)
+from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
@@ -82,6 +74,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import audit, logging_setup
 from kingbus_node.util.files import exists
+from kingbus_node.util.last_release import FEATURE_FLAGS
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.startup import raise_open_file_limit
@@ -354,11 +347,7 @@ class Node:
         published = {
             admin_status.INFO_ADMIN: admin_status.admin_url(config, config.admin.listen),
             INFO_SERVE: replica_address(config),
-            POSITIONS: "yes",
-            REJOIN_KEY: "yes",
-            MARKED_DUMPS: "yes",
-            STALL_CAUSES: "yes",
-            AUDIT: "yes",
+            **FEATURE_FLAGS,
             **own_info(),
         }
         options = ClusterOptions.of(

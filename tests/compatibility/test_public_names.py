@@ -1,4 +1,7 @@
-"""Every public name of the last release still exists. Other tests keep the reference pages equal to the code."""
+"""Every public name of the last release still exists, unless the changelog names it.
+
+Other tests keep the reference pages equal to the code.
+"""
 
 import json
 import re
@@ -124,4 +127,6 @@ def test_released_names_remain(kind):
     file, read, fewest = NAMES[kind]
     released = set(read(released_file(LATEST, file)))
     assert len(released) >= fewest
-    assert released - set(read((ROOT / file).read_text())) == set()
+    removed = released - set(read((ROOT / file).read_text()))
+    upgrade_steps = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    assert {name for name in removed if f"{str(name).replace('.', ' ').split()[-1]}`" not in upgrade_steps} == set()

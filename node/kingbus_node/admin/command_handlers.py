@@ -58,7 +58,7 @@ class CommandHandlers:
             return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
         if when is not None and not (when.isdecimal() and len(when) <= 18):
             return problem(HTTPStatus.BAD_REQUEST, f"time={when}: expected seconds since 1970, a whole number")
-        fraction = request.query.get("microseconds", "0")  # apart from `time`, so that older nodes ignore it
+        fraction = request.query.get("microseconds", "0")
         if not (fraction.isdecimal() and len(fraction) <= 6):
             return problem(HTTPStatus.BAD_REQUEST, f"microseconds={fraction}: expected a whole number below 1000000")
         timestamp = None if when is None else int(when) + int(fraction) / 1e6

@@ -15,7 +15,7 @@ from typing import Concatenate, Final, cast
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving, UserFilter
-from kingbus_node.api.source import SourceDetails, WaitsFor
+from kingbus_node.api.source import SourceDetails
 from kingbus_node.api.standby import HandOverResult, TakeoverResult
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.bootstrap import NewCluster
@@ -24,7 +24,6 @@ from kingbus_node.cluster.filtered_replicas import without_filtered
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.cluster.options import REJOIN_KEY, STALL_CAUSES
 from kingbus_node.cluster.proofs import has_proof, without_proof
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
@@ -151,9 +150,6 @@ class AdminCommands:
         status = self._ingest.status()
         state = self._log.state
         view = source_view(status, state, is_leader=True)
-        is_new_cause = view.commits_wait_for in (WaitsFor.SERVER, WaitsFor.TRANSACTION)
-        if is_new_cause and self._cluster.members_without(STALL_CAUSES):
-            view = replace(view, commits_wait_for=None)  # such a node could not decode the answer that it forwards
         return SourceDetails(
             settings=settings_view(settings.for_display(self._config, state.metadata)),
             status=view,
@@ -324,7 +320,7 @@ class AdminCommands:
     ) -> None:
         """Record that a candidate was compared with the source.
 
-        Only a standby gives one list of `uncopied_accounts`. A default would be forwarded to earlier releases too.
+        Only a standby gives one list of `uncopied_accounts`.
         """
         leader_term = self._cluster.leader_term()
         uncopied = next(iter(uncopied_accounts), None)
@@ -360,7 +356,6 @@ class AdminCommands:
             log=json.dumps(state.to_json()),
             filtered_users=list(filters),
             filters=[UserFilter(user, one.include, one.exclude) for user, one in filters.items()],
-            knows_rejoin=not self._cluster.members_without(REJOIN_KEY),
         )
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:
@@ -442,16 +437,7 @@ class AdminCommands:
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
         """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
-        try:
-            return self._free_disk(to, before, dry_run)
-        except CommandRejected as error:
-            if error.kind is not Rejection.UNSUPPORTED:
-                raise
-            raise CommandRejected(
-                "the leader runs an older version without --keep-archived, so nothing was deleted",
-                Rejection.UNSUPPORTED,
-                advice=Message("upgrade it, or move the leadership with ", suggest("leader transfer")),
-            ) from error
+        return self._free_disk(to, before, dry_run)
 
     @_on_leader("free_disk")
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:

@@ -452,7 +452,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "log": "The state of the log, for `kingbus replicas add`. Its format is internal.",
         "filtered_users": "The users that have a table filter on this node.",
         "filters": "The patterns of each of those users, for `kingbus replicas verify`.",
-        "knows_rejoin": "Every node is known to run a release that accepts `source.failover.rejoin`.",
+        "knows_rejoin": "Always true. The commands of 0.6.0 read it.",
     },
     "UserFilter": {
         "user": "The user's name.",

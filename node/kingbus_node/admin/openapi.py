@@ -34,7 +34,7 @@ class Route:
     by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
     access: Access = Access.ADMIN  # the least that a client needs, if the node has a token
     is_quiet: bool = False  # it needs the admin token, but changes nothing and reads no binlog
-    former_path: str | None = None  # still served, and the only path that earlier releases know
+    former_path: str | None = None  # the one that the commands of 0.6.0 use
     former_query: Mapping[str, str] | None = None  # the current name of each former query parameter
 
     @property

@@ -23,7 +23,6 @@ from kingbus_node.api.connection import COMMAND_HEADER, USER_HEADER
 from kingbus_node.api.findings import StatusProblem
 from kingbus_node.api.problem_codes import ProblemCode
 from kingbus_node.api.typed_messages import ACCEPT, TYPED_JSON, decode_messages
-from kingbus_node.util import older_texts
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 
@@ -251,8 +250,7 @@ def stranded_replicas(status: Mapping[str, object], purged: Sequence[Binlog]) ->
     def needs(replica: Mapping[str, object]) -> bool:
         position = replica["position"]
         if not replica["file"]:  # refused earlier; if it needed purged binlogs then, this purge changes nothing for it
-            error = str(replica["error"] or "")
-            return bool(error) and not replica.get("needs_purged", older_texts.needs_purged(error))
+            return bool(replica["error"]) and not replica.get("needs_purged")
         has_all = replica["file"] == last.name and isinstance(position, int) and position >= end
         return replica["file"] in names and not (has_all and replica.get("by_gtid", True))
 

@@ -167,8 +167,7 @@ class QueryHandlers:
         silent: list[str] = []
         if HOP not in request.headers:
             members = (await asyncio.to_thread(self._node.status)).members
-            # Earlier releases know only `away`: they would ignore `forget`, and disconnect the replica instead.
-            path = request.rel_url.raw_path + ("?away=true" if forget else "")
+            path = request.rel_url.raw_path + ("?forget=true" if forget else "")
             responses, failed = await self._peers().ask_all(request, members, path, request.method)
             found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in responses.values())
             expected = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)

@@ -4,8 +4,6 @@ know.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from http import HTTPStatus
-from itertools import dropwhile
 from pathlib import Path
 from typing import Final, cast
 from urllib.parse import quote, urlencode
@@ -13,7 +11,7 @@ from urllib.parse import quote, urlencode
 from kingbus_node.api import verification
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
-from kingbus_node.api.connection import AdminConnection, AdminError, RefusedError
+from kingbus_node.api.connection import AdminConnection, AdminError
 from kingbus_node.api.failover import (
     MAX_ERRANT_BYTES,
     DrainResult,
@@ -27,6 +25,7 @@ from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.api.standby import HandOverResult, TakeoverResult
+from kingbus_node.util.last_release import UPGRADE_ADVICE, is_too_old
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import decode
@@ -61,7 +60,10 @@ class AdminClient(AdminConnection):
     def status(self, *, local: bool = False, disconnected: bool = False) -> Status:
         """`local`: ask no other node. `disconnected`: list disconnected replicas too."""
         query = urlencode({name: "true" for name, is_set in (("local", local), ("all", disconnected)) if is_set})
-        return self._typed(Status, self._get(f"/v1/status?{query}".removesuffix("?")))
+        status = self._typed(Status, self._get(f"/v1/status?{query}".removesuffix("?")))
+        if is_too_old(status.version):
+            raise AdminError(f"{status.node} runs Kingbus {status.version}, which is too old. {UPGRADE_ADVICE}")
+        return status
 
     def bootstrap(
         self,
@@ -73,7 +75,7 @@ class AdminClient(AdminConnection):
         archive: str | None = None,
     ) -> BootstrapResult:
         """With `from_archive` or `continue_archive`, repeat the call while the result is ``fetching``."""
-        body: dict[str, object] = {"from_this_log": True} if force_new_cluster else {"voters": voters}
+        body: dict[str, object] = {"force_new_cluster": True} if force_new_cluster else {"voters": voters}
         if from_archive:
             body |= {"from_archive": True, "archive": archive}
         if continue_archive:
@@ -144,14 +146,6 @@ class AdminClient(AdminConnection):
     def primary(self) -> Primary:
         return self._typed(Primary, self._get("/v1/source/primary"))
 
-    def can_route(self) -> bool:
-        """Return whether the node's release has the route by which a load balancer chooses the source."""
-        try:
-            self._send("GET", "/route")
-        except RefusedError as error:
-            return error.status != HTTPStatus.NOT_FOUND
-        return True
-
     def promote(self, to: str | None, *, accept_loss: bool = False, dry_run: bool = False) -> PromotionResult:
         body = {"to": to, "accept_loss": accept_loss, "dry_run": dry_run}
         return self._typed(PromotionResult, self._command("POST", "/v1/source/promote", body))
@@ -173,10 +167,7 @@ class AdminClient(AdminConnection):
         )
 
     def rejoin(self, server: str, *, provisioning: bool = False) -> None:
-        if provisioning:
-            self._command("POST", "/v1/source/rejoin", {"server": server, "provisioning": True})
-        else:
-            self._command("POST", "/v1/source/readmit", {"server": server})
+        self._command("POST", "/v1/source/rejoin", {"server": server, "provisioning": provisioning})
 
     def check_rejoin(self, server: str, identity: str, server_id: int) -> RejoinCheck:
         body = {"server": server, "identity": identity, "server_id": server_id}
@@ -191,7 +182,7 @@ class AdminClient(AdminConnection):
         clear_mark: bool,
         uncopied_accounts: Sequence[str] | None = None,
     ) -> None:
-        """Give `uncopied_accounts` only to a standby, because earlier releases reject them."""
+        """Only a standby has `uncopied_accounts`."""
         body: dict[str, object] = {"identity": identity, "seconds": seconds, "equal": equal, "clear_mark": clear_mark}
         if uncopied_accounts is not None:
             body["uncopied_accounts"] = list(uncopied_accounts)
@@ -200,11 +191,6 @@ class AdminClient(AdminConnection):
     def saved_errant(self) -> Sequence[SavedErrant]:
         """Return this part of the status, to which `last_json` is reduced too."""
         self.last_json = self._typed(dict, self._get("/v1/status?local=true")).get("saved_errant")
-        if self.last_json is None:
-            raise AdminError(
-                "this node runs an earlier release, which does not have this command. Name an upgraded node with "
-                "--admin"
-            )
         return self._list(SavedErrant, self.last_json)
 
     def keep_errant(self, path: Path, server: str, gtids: str, transactions: int) -> str:
@@ -231,7 +217,7 @@ class AdminClient(AdminConnection):
         self._send("DELETE", f"/v1/replicas/{_segment(replica)}")
 
     def forget_replica(self, replica: str) -> None:
-        self._send("DELETE", f"/v1/replicas/{_segment(replica)}?away=true")
+        self._send("DELETE", f"/v1/replicas/{_segment(replica)}?forget=true")
 
     def forget_filtered(self, replica: str) -> None:
         self._command("DELETE", f"/v1/replicas/{_segment(replica)}/filtered")
@@ -261,10 +247,9 @@ class AdminClient(AdminConnection):
                 raise AdminError(f"{last.name} was purged before it could be read: try again")
         yield from page
 
-    def _binlog_page(self, query: Mapping[str, object], seconds: float | None = COMMAND_TIMEOUT) -> list[Binlog]:
+    def _binlog_page(self, query: Mapping[str, object], seconds: float | None = COMMAND_TIMEOUT) -> Sequence[Binlog]:
         given = urlencode({key: value for key, value in query.items() if value is not None}, quote_via=quote)
-        files = self._list(Binlog, self._get(f"/v1/binlogs?{given}", seconds))  # earlier releases send all files
-        return list(dropwhile(lambda file: query["from"] not in (None, file.name), files))
+        return self._list(Binlog, self._get(f"/v1/binlogs?{given}", seconds))
 
     def find_gtid(self, gtid: str) -> BinlogPosition:
         return self._find({"gtid": gtid})
@@ -285,8 +270,7 @@ class AdminClient(AdminConnection):
     def purge(
         self, to: str | None, before: float | None, *, dry_run: bool = False, keep_archived: bool = False
     ) -> PurgeResult:
-        flags = {"dry_run": dry_run, "keep_archived": keep_archived}  # earlier releases refuse them even if false
-        body = {"to": to, "before": before} | {name: True for name, is_set in flags.items() if is_set}
+        body = {"to": to, "before": before, "dry_run": dry_run, "keep_archived": keep_archived}
         return self._typed(PurgeResult, self._command("POST", "/v1/binlogs/purge", body))
 
     def verify_log(self, seconds: float, progress: Callable[[int, int], None]) -> verification.Report:
@@ -305,7 +289,7 @@ class AdminClient(AdminConnection):
         return self._typed(verification.Report, report)
 
     def repair(self, segment: str, seconds: float) -> RepairResult:
-        return self._typed(RepairResult, self._send("POST", "/v1/verify/mend", {"segment": segment}, seconds))
+        return self._typed(RepairResult, self._send("POST", "/v1/verify/repair", {"segment": segment}, seconds))
 
     def archive(self) -> ArchiveStatus:
         return self._typed(ArchiveStatus, self._get("/v1/archive"))

@@ -16,14 +16,14 @@ SUMMARY_LENGTH: Final = 95
 
 @dataclass(frozen=True, slots=True)
 class StatusProblem(Problem):
-    """A problem that affects the cluster's health. Its code is a `ProblemCode`, or empty if an older node has sent it.
+    """A problem that affects the cluster's health. Its code is a `ProblemCode`.
 
     :ivar nodes: the nodes that it is about; none if it concerns the source or the whole cluster
-    :ivar quotes: the texts that it includes besides its summary and its whole cause; None if an older node has sent it
+    :ivar quotes: the texts that it includes besides its summary and its whole cause
     """
 
     nodes: Sequence[str] = ()
-    quotes: Sequence[str] | None = ()
+    quotes: Sequence[str] = ()
 
     @property
     def message(self) -> Message:
@@ -42,7 +42,7 @@ class Finding:
     nodes: Sequence[str] = ()
     code: str = ""
     parts: ProblemParts | None = None
-    quotes: Sequence[str] | None = None
+    quotes: Sequence[str] = ()
 
     @classmethod
     def of(cls, problem: StatusProblem) -> Finding:
@@ -55,7 +55,7 @@ class Finding:
             nodes=list(problem.nodes),
             code=str(problem.code),
             parts=ProblemParts.of(problem) if has_parts else None,
-            quotes=None if problem.quotes is None else list(problem.quotes),
+            quotes=list(problem.quotes),
         )
 
     @property
@@ -71,13 +71,11 @@ class Finding:
 
 
 def problems_of(health: object) -> list[StatusProblem]:
-    """Return the problems of a `Health` in JSON form. A node of an older release sends only ``text``."""
+    """Return the problems of a `Health` in JSON form."""
     if not isinstance(health, dict) or health.get("state") == "healthy":
         return []
-    if listed := health.get("findings"):
-        return [typed_json.decode(Finding, item).problem for item in listed]
-    from_text = older_texts.split_health(str(health.get("text")))
-    return [StatusProblem("", read_message(summary), read_message(cause), quotes=None) for summary, cause in from_text]
+    problems = [typed_json.decode(Finding, item).problem for item in health.get("findings") or ()]
+    return problems or [StatusProblem("", str(health.get("text")))]
 
 
 def causes_of(problem: Problem) -> Iterator[str]:
@@ -89,10 +87,7 @@ def causes_of(problem: Problem) -> Iterator[str]:
 
 
 def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
-    """Combine the problems that several nodes share, and state each cause and each piece of advice once.
-
-    Parts are compared by what they say and not by their code, so that the problems of an older node are merged too.
-    """
+    """Combine the problems that several nodes share, and state each cause and each piece of advice once."""
     given = list(problems)
     merged: dict[tuple[str, str], StatusProblem] = {}  # by summary and cause
     first_summary: dict[str, str] = {}  # by cause
@@ -112,8 +107,6 @@ def merge(problems: Iterable[StatusProblem]) -> list[StatusProblem]:
 def _standing_for(merged: StatusProblem, problem: StatusProblem) -> StatusProblem:
     """Add to a merged problem the nodes and the texts of `problem`, which it replaces."""
     nodes = sorted({*merged.nodes, *problem.nodes})
-    if merged.quotes is None or problem.quotes is None:
-        return replace(merged, nodes=nodes, quotes=None)
     quotes = {*merged.quotes, *problem.quotes, *causes_of(problem)} - {str(merged.cause)}
     return replace(merged, nodes=nodes, quotes=sorted(quotes))
 

@@ -73,7 +73,7 @@ class Serving:
     log: str
     filtered_users: Sequence[str] = ()
     filters: Sequence[UserFilter] = ()
-    knows_rejoin: bool = False
+    knows_rejoin: bool = True
 
 
 @dataclass(frozen=True, slots=True)

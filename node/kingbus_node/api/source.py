@@ -6,7 +6,6 @@ from enum import StrEnum, auto
 from typing import Literal
 
 from kingbus_node.api.problem_parts import ProblemParts
-from kingbus_node.util import older_texts
 from kingbus_node.util.problems import Text
 from kingbus_node.util.suggestions import Suggestion
 
@@ -53,8 +52,6 @@ class MissingTransactions:
 
 def _typed_command(line: str, words: Sequence[str] | None) -> Suggestion | str:
     """Return a command of Kingbus as a `Suggestion`, and that of another program as its command line."""
-    if words is None:
-        return older_texts.read_command(line)
     return Suggestion(tuple(words)) if words else line
 
 

@@ -4,16 +4,13 @@ In plain JSON, a message is a string. The CLI, the operator and other nodes ask 
 message with commands is an object::
 
     {"$message": [{"text": "run "}, {"command": ["source", "start"]}]}
-
-A node of an older release ignores that request, so the receiver has to find the commands in its strings.
 """
 
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kingbus_node.util.older_texts import may_have_commands, read_message
+from kingbus_node.util.older_texts import may_have_commands
 from kingbus_node.util.problems import Message
-from kingbus_node.util.server_text import cut_older_text
 from kingbus_node.util.suggestions import Suggestion
 
 TYPED_JSON: Final = "application/vnd.kingbus.typed+json"
@@ -39,8 +36,6 @@ def encode_messages(value: object) -> Any:  # noqa: ANN401
 
 def decode_messages(value: object) -> Any:  # noqa: ANN401
     """Return a node's JSON response with a `Message` in place of each text that has commands."""
-    if isinstance(value, str):
-        return read_message(cut_older_text(value))  # only an older node sends a string with commands
     if isinstance(value, list):
         return [decode_messages(item) for item in value]
     if not isinstance(value, dict):
@@ -60,6 +55,6 @@ def _decode_part(part: object) -> str | Suggestion:
         case {"command": [_, *_] as words}:
             return Suggestion(tuple(map(str, words)))
         case {"text": str(text)}:
-            return cut_older_text(text)
+            return text
         case _:
             return ""

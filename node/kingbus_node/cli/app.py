@@ -173,13 +173,6 @@ def node(path: Path) -> None:
 
 @main.command()
 @click.option(
-    "--check",
-    is_flag=True,
-    expose_value=False,
-    help="Has no effect, and is accepted for older scripts. The demo always checks the data, and exits with 0 only if "
-    "it matches.",
-)
-@click.option(
     "--flavor",
     type=click.Choice(["mysql", "mariadb"]),
     default="mysql",

@@ -37,7 +37,6 @@ def member_row(member: Member) -> list[str]:
     help="Create a new cluster from the binlogs on this node, after a majority of the nodes is lost permanently. "
     "Transactions that only the lost nodes had are discarded.",
 )
-@click.option("--from-this-log", is_flag=True, hidden=True)  # the former name of --force-new-cluster
 @click.option(
     "--from-archive",
     is_flag=True,
@@ -59,7 +58,6 @@ def init(
     archive: str | None,
     *,
     force_new_cluster: bool,
-    from_this_log: bool,
     from_archive: bool,
     continue_archive: bool,
 ) -> None:
@@ -74,7 +72,6 @@ def init(
     Use --continue-archive in scripts. If it finds an archive, the cluster routes applications to no server until you
     name the source, so that an empty database cannot take the place of a lost one.
     """
-    force_new_cluster = force_new_cluster or from_this_log
     if force_new_cluster and (voters is not None or from_archive or continue_archive):
         other = "--from-archive" if from_archive else "--continue-archive" if continue_archive else "--voters"
         raise click.UsageError(f"--force-new-cluster cannot be combined with {other}")

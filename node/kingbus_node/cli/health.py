@@ -8,7 +8,7 @@ from typing import Final
 from kingbus_node.api.cluster import Health
 from kingbus_node.api.findings import StatusProblem, causes_of, merge, problems_of, shorten, summarize
 from kingbus_node.cli.output import printable, text
-from kingbus_node.util import older_texts, typed_json
+from kingbus_node.util import typed_json
 from kingbus_node.util.problems import Problem, Text
 
 _FIRST_LINE: Final = 110
@@ -17,7 +17,7 @@ _CLAUSE_END: Final = re.compile(r"(?<=[:;.?]) |(?<=\),) ")
 
 
 class HealthLines:
-    """The cluster's health as ``kingbus status`` prints it, from the ``verdict`` of any release's status.
+    """The cluster's health as ``kingbus status`` prints it, from the ``verdict`` of a status.
 
     :ivar state: healthy, degraded or down
     :ivar text: all problems in one string, for JSON and YAML
@@ -55,24 +55,15 @@ class HealthLines:
 
 
 class _StatedFacts:
-    """The problems and causes that the status has stated so far.
-
-    A problem names the texts that it includes. Those of an older node do not, so they have to be searched.
-    """
+    """The problems and causes that the status has stated so far."""
 
     def __init__(self, problems: Sequence[StatusProblem]) -> None:
-        self._facts = {
-            fact for one in problems for fact in (str(one.summary), *causes_of(one), *map(str, one.quotes or ()))
-        }
-        has_older = any(one.quotes is None for one in problems)
-        self._older_text = "; ".join(map(_as_shown, problems)) if has_older else ""
+        self._facts = {str(fact) for one in problems for fact in (one.summary, *causes_of(one), *one.quotes)}
 
     def add(self, reason: Text | Problem) -> None:
         self._facts.add(str(reason))
         if isinstance(reason, Problem):
             self._facts.update(causes_of(reason))
-        if self._older_text:
-            self._older_text += f"; {_as_shown(reason)}"
 
     def new_part_of(self, reason: Text | Problem) -> Text | Problem | None:
         """Return `reason` without the causes that were stated, or None if nothing of it is new."""
@@ -81,14 +72,12 @@ class _StatedFacts:
 
     def _without_stated_cause(self, reason: Text | Problem) -> Text | Problem:
         """Follow a problem's causes, and leave out the first one that was stated, with all deeper ones."""
-        if self._older_text and not isinstance(reason, Problem):
-            reason = older_texts.read_problem(_as_shown(reason))  # splitting would turn its commands into text
         if not isinstance(reason, Problem) or not reason.cause:
             return reason
         return replace(reason, cause="" if self._has(reason.cause) else self._without_stated_cause(reason.cause))
 
     def _has(self, fact: Text | Problem) -> bool:
-        return not fact or str(fact) in self._facts or older_texts.states(self._older_text, _as_shown(fact))
+        return not fact or str(fact) in self._facts
 
 
 def _as_shown(fact: Text | Problem) -> str:

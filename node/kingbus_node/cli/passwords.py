@@ -62,8 +62,8 @@ def passwords() -> None:
 @click.option(
     "--force",
     is_flag=True,
-    help="Continue even if a database server or Kingbus node is down, or too old to accept two passwords at once. Some "
-    "logins may then fail.",
+    help="Continue even if a database server or Kingbus node is down, or a server is too old to accept two passwords "
+    "at once. Some logins may then fail.",
 )
 @directory_option
 @defaults_file_option

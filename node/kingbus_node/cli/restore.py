@@ -16,7 +16,6 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import accept_difference_option, connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
-    DIR,
     FILE,
     archive_option,
     backup_login_option,
@@ -93,7 +92,6 @@ _NAMED_TOGETHER: Final = ("--skip-gtid", "--backup", "--accept-differences", "--
 )
 @archive_option
 @cache_dir_option
-@click.option("--folder", "old_dir", type=DIR, hidden=True)  # now --cache-dir
 @click.option(
     "--sql",
     metavar="FILE",
@@ -120,7 +118,6 @@ def restore(
     source_defaults_file: Path | None,
     listen: str | None,
     cache_dir: Path | None,
-    old_dir: Path | None,
     sql: Path | None,
     form: Format,
 ) -> None:
@@ -160,7 +157,6 @@ def restore(
         from kingbus_node.jobs.recovery.restore.job import RestoreServerRequest, ServeRequest, restore_server
         from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
     target = _target(until, until_gtid, before_gtid, until_position)
-    cache_dir = cache_dir or old_dir
     patterns = _table_patterns(tables)
     address = _address(listen, _PORT)
     server = _address(into, MYSQL_PORT)

@@ -51,13 +51,6 @@ if TYPE_CHECKING:
 @new_directory_option(
     "The directory to write the files to. If you ran `kingbus source prepare`, use the same directory."
 )
-@click.option(
-    "--copies",
-    is_flag=True,
-    expose_value=False,
-    help="Has no effect, and is accepted for older scripts. Each host's directory always contains all the files that "
-    "the host needs.",
-)
 @output_option
 def setup(
     hosts: tuple[str, ...],

@@ -1,6 +1,5 @@
 """``kingbus source``: replication settings, source switches and promotions."""
 
-import copy
 import functools
 from collections.abc import Callable
 from typing import Any
@@ -183,7 +182,6 @@ def set_source(
     "restored, or to undo a switch to the wrong server. Replicas must be rebuilt, unless they use GTID "
     "auto-positioning and have no transaction that the new source lacks.",
 )
-@click.option("--begin-anew", is_flag=True, hidden=True)  # the former name of --reset-log
 @_settings_options
 @output_option
 @with_client
@@ -198,11 +196,10 @@ def switch_source(
     needs. Only GTIDs are compared, so it may also be the old source after a restore or rebuild. With source.failover
     on, use `kingbus source promote` to change the server.
     """
-    flags["begin_anew"] |= flags.pop("reset_log")  # every release knows the former name
     body = changes | {"endpoints": list(endpoints), **flags}
     details = client.switch_source(body)
     show(client.last_json, form, _report(details))
-    if body["begin_anew"]:
+    if body["reset_log"]:
         click.echo("The log was reset. Take a new backup: earlier ones restore only to before the reset.", err=True)
 
 
@@ -291,9 +288,6 @@ source.add_command(errant)
 source.add_command(install_hook)
 source.add_command(install_plugin)
 source.add_command(restore_accounts)
-_readmit = copy.copy(rejoin_source)  # the former name of the command
-_readmit.hidden = True
-source.add_command(_readmit, "readmit")
 
 
 _PROTECTED = {"protected": "yes", "unprotected": "no", "off": "no: source.failover.mode is off"}
@@ -344,7 +338,7 @@ def _last_promotion_rows(last: LastPromotion | None) -> dict[str, str]:
         return {}
     return {
         "Last promotion": f"{utc(last.time)} from {text(last.former)} to {text(last.to)}",
-        "Requested by": text(last.requested_by or "unknown: the leader ran an earlier release"),
+        "Requested by": text(last.requested_by or "unknown"),
     }
 
 

@@ -276,7 +276,7 @@ def _tuning_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:
 
 
 def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, problems.Text]:
-    """Say which servers take reads, and why the others do not. A leader of an earlier release reports neither."""
+    """Say which servers take reads, and why the others do not."""
     readers = [_describe_reader(one) for one in servers if one.takes_reads]
     others = [text(Message(one.server, " ", one.read_obstacle)) for one in servers if one.read_obstacle]
     return {"Reads": ", ".join(readers) or "no server", **numbered("No reads", others)} if readers or others else {}

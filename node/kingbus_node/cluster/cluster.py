@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 
+from kingbus_node import __version__
 from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.cluster.bootstrap import (
     STANDALONE,
@@ -31,7 +32,7 @@ from kingbus_node.cluster.log_transfer import STREAM, SegmentServer
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberStatus, MemberTable
 from kingbus_node.cluster.membership import Membership
-from kingbus_node.cluster.options import POSITIONS, ClusterOptions
+from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.cluster.repair import Repairer
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
@@ -42,6 +43,7 @@ from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address, listen
+from kingbus_node.util.last_release import UPGRADE_ADVICE, is_too_old, version_in
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 
@@ -111,7 +113,7 @@ class Cluster:
             tls=tls,
             timeout=max(5.0, 3 * options.election_timeout),
             is_member=self._is_peer,
-            check_peer=partial(_check_peer, log),
+            check_peer=_check_peer,
         )
         self._loop: Loop = Loop(
             raft, log, journal, terms, inbox, self._transport, name, options, on_sync=on_sync, on_commit=on_commit
@@ -306,10 +308,6 @@ class Cluster:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""
         return self._table.info_of(name)
 
-    def members_without(self, feature: str) -> list[str]:
-        """Return the names of the members that are not known to have this key in their `ClusterOptions.info`."""
-        return [member.name for member in self.members() if feature not in self.info_of(member.address)]
-
     @property
     def copying(self) -> CopyProgress | None:
         """The progress of copying the log from another node, or None if no copy is running."""
@@ -351,7 +349,7 @@ class Cluster:
             name=self.name,
             priority=self._options.priority,
             cluster=greeting.cluster,
-            info=self._options.info,
+            info={**self._options.info, "version": __version__},
             history=greeting.history,
         )
 
@@ -368,11 +366,11 @@ class Cluster:
         self._terms.shut_down()
 
 
-def _check_peer(log: Log, peer: Hello) -> None:
-    if peer.purpose is not Purpose.STREAM and POSITIONS not in peer.info and log.state.metadata.needs_positions:
+def _check_peer(peer: Hello) -> None:
+    """Refuse a node whose release is too old. The greeting of a stream has only the stream's parameters."""
+    if peer.purpose is not Purpose.STREAM and is_too_old(version := version_in(peer.info)):
         raise ProtocolError(
-            f"{peer.name} runs a release that needs GTIDs, but this cluster has binlogs without GTIDs: upgrade it to "
-            "this node's release"
+            f"{peer.name} runs Kingbus {version}, which cannot share a cluster with {__version__}. {UPGRADE_ADVICE}"
         )
 
 

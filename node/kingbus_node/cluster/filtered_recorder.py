@@ -25,9 +25,7 @@ TakeFiltered = Callable[[bool], dict[str, str]]  # `serve.connections.Connection
 
 
 class FilteredRecorder(Background):
-    """A thread that tells the leader of each filtered replica until that is committed. A leader of an earlier release
-    refuses the request, so the replica waits for the next one.
-    """
+    """A thread that tells the leader of each filtered replica until that is committed."""
 
     def __init__(self, log: Log, cluster: Cluster, metadata: MetadataWriter, take: TakeFiltered) -> None:
         self._log = log

@@ -22,7 +22,6 @@ from kingbus_node.api.problem_parts import decode_problem, encode_problem
 from kingbus_node.api.typed_messages import decode_messages, encode_messages
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.options import AUDIT
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.util import audit, typed_json
 from kingbus_node.util.adapters import adapter, to_json_value
@@ -100,8 +99,7 @@ class LeaderForwarder:
                 raise CommandRejected(summary, Rejection.UNAVAILABLE, cause=reason, leader=None)
             raise LeaderlessError(summary, None, cause=reason)
         request: list[object] = [name, arguments, options, next(iter(self._own_proofs()), "")]
-        entry = audit.current()
-        if entry is not None and AUDIT in cluster.info_of(leader):  # an earlier release would refuse the command
+        if (entry := audit.current()) is not None:
             request.append(typed_json.encode(entry))
         try:
             response = rpc.call_leader(cluster, self._stream, request, self._timeout, _LeaderChanged(cluster, leader))
@@ -123,7 +121,7 @@ class LeaderForwarder:
         match response:
             case {"answer": plain, "index": int(index), **others}:
                 self._cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
-                result = decode_messages(others.get("typed", plain))  # older leaders send only the plain form
+                result = decode_messages(others.get("typed", plain))
                 return adapter(self._return_types[name]).validate_python(result)
             case {"declined": [int(kind), str(text), dict(extra)], **others}:
                 problem = decode_problem(others.get("parts"), text) or Problem("", read_message(text))
@@ -188,7 +186,7 @@ class LeaderForwarder:
 
 
 def _forwarded_entry(name: str, arguments: Sequence[object], extras: Sequence[object], sender: str) -> AuditEntry:
-    """Return the audit entry in the `extras` of a request. Earlier releases send none, so describe the RPC instead."""
+    """Return the audit entry in the `extras` of a request. For a node's own request, describe the RPC instead."""
     try:
         entry: AuditEntry = typed_json.decode(AuditEntry, extras[0])
     except IndexError, TypeError:
@@ -199,7 +197,7 @@ def _forwarded_entry(name: str, arguments: Sequence[object], extras: Sequence[ob
 
 
 def _declined(rejection: CommandRejected) -> object:
-    """Return the response for a rejection. Older nodes accept another key in it, but not a fourth item in the list."""
+    """Return the response for a rejection. 0.6.0 reads both forms."""
     declined = [rejection.kind.value, str(rejection), rejection.extra]
     return {"declined": declined, "parts": encode_problem(rejection.problem)}
 

@@ -10,7 +10,7 @@ longer log.
 
 The protocol is lines of JSON on a "segments" stream (``Cluster.open_stream``). The requests and their responses are:
 
-- ``{"op": "list", "ages": true}``: the available segments. Earlier releases neither request nor send ages.
+- ``{"op": "list", "ages": true}``: the available segments.
 - ``{"op": "read", "first": n, "offset": o}``: a byte count, then the segment's bytes from that offset on.
 - ``{"op": "entries", "first": n, "last": m}``: a byte count, then some of these entries, which must be committed.
 - ``{"op": "state", "index": n}``: the log state after that entry. `repair` uses this and "entries".

@@ -9,17 +9,6 @@ from kingbus_node.config.schema import RaftSettings
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 
-POSITIONS = "positions"
-"""The key in `ClusterOptions.info` by which a node says that it supports a source without GTIDs."""
-REJOIN_KEY = "rejoin_key"
-"""The key by which a node says that it accepts ``source.failover.rejoin`` in its configuration."""
-MARKED_DUMPS = "marked_dumps"
-"""The key by which a node says that it marks its semi-sync dumps on the source: see `source.other_replicas`."""
-STALL_CAUSES = "stall_causes"
-"""The key by which a node says that it knows the causes ``server`` and ``transaction`` of waiting commits."""
-AUDIT = "audit"
-"""The key by which a node says that it accepts an `AuditEntry` with a forwarded command."""
-
 
 class PeerTlsError(RaftError):
     """A file of raft.tls is unusable. The message names the file, and never shows its contents."""

@@ -2,8 +2,8 @@
 
 The source counts its semi-sync dumps, but does not tell this account whose they are. A dump of Kingbus can outlast its
 reader by hours, and to take it for another replica would make commits hang. So each one holds a named lock, which needs
-no privilege and ends with the session. The dumps of earlier releases hold none: while one of those may be left, no dump
-of the same account counts as another replica.
+no privilege and ends with the session. While a dump may lack its lock, no dump of the same account counts as another
+replica.
 """
 
 import logging

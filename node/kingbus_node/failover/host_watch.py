@@ -20,7 +20,7 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
 
-_SILENCE_RPC: Final = "host-silence"  # nodes of earlier releases refuse it, and so do not count
+_SILENCE_RPC: Final = "host-silence"
 _INTERVAL: Final = 0.1  # seconds, like all below
 _ANSWER_TIMEOUT: Final = 2.0
 _SUSPICIOUS_SILENCE: Final = 1.3

@@ -59,7 +59,7 @@ def own_info() -> dict[str, str]:
 
 
 def node_evidence(address: Address, stated: Place, info: Mapping[str, str], *, is_leader: bool) -> Evidence:
-    """Return the facts about a node. `info` is from its last greeting; an earlier release publishes no machine."""
+    """Return the facts about a node. `info` is from its last greeting, and empty before the first."""
     return Evidence(
         address,
         stated,

@@ -85,7 +85,7 @@ class LeaderMover:
             watch.ask_at[voter.address] = now + _ASK_AGAIN
 
     def _is_willing(self, voter: MemberStatus, source: Address) -> bool:
-        """Ask a voter whether it would lead. A node of an earlier release does not know the question."""
+        """Ask a voter whether it would lead."""
         call = self._topology.connections.call_node
         try:
             return call(self._cluster, voter, _WOULD_LEAD_RPC, str(source), _ANSWER_TIMEOUT) is True

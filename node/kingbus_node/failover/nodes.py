@@ -8,7 +8,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.util.addresses import Address
 
 INFO_SERVE: Final = "serve"
-"""The key in `ClusterOptions.info` under which a node publishes its `replica_address`. Older releases have none."""
+"""The key in `ClusterOptions.info` under which a node publishes its `replica_address`."""
 
 
 def replica_address(config: Config) -> Address | None:

@@ -47,7 +47,7 @@ _QUESTION: Final = "outage-question"  # the name of a thread that asks a node or
 _INTERVAL: Final = 0.1
 _MAX_LOGIN_TIMEOUT: Final = 2.0
 _SILENT_HOST_TIMEOUT: Final = 0.5  # for a login to a host that has already missed a probe
-_REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
+_REACH_TIMEOUT: Final = 3.5
 _STRAGGLER_TIMEOUT: Final = 0.3
 _ANSWER_INTERVAL: Final = 0.02
 _ASK_AGAIN: Final = 1.0
@@ -65,7 +65,7 @@ _ANSWERS: Final[dict[Found, bool | str]] = {
     Found.NO_ROUTE: False,
     Found.SILENCE: False,
 }
-"""The responses to `_REACH_RPC`. Nodes of earlier releases never send `_HAS_LEFT`, and read it as False."""
+"""The responses to `_REACH_RPC`."""
 
 _Question = tuple[MemberStatus, Future[object]]  # a voter, and its coming answer
 

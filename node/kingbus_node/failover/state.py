@@ -65,7 +65,7 @@ class Routes:
 
     index: int
     source: str | None
-    readers: Sequence[str] | None  # None until the leader has confirmed them, which earlier releases never do
+    readers: Sequence[str] | None  # None until the leader has confirmed them
     reads_from_source: bool
     full: Sequence[str]  # those of `readers` that keep their sessions, but get no new ones
     away: str | None  # the source while it has left its address and is not being replaced

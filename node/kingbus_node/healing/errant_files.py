@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 from kingbus_node.api.failover import MAX_ERRANT_BYTES, SavedErrant, errant_id
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.cluster.options import REJOIN_KEY
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config.schema import Config
 from kingbus_node.raft.errors import RaftError
@@ -252,8 +251,6 @@ class ErrantFiles(Background):
 
     @contextlib.contextmanager
     def _request(self, member: MemberStatus, line: str) -> Iterator[tuple[socket.socket, BinaryIO]]:
-        if (info := self._cluster.info_of(member.address)) and REJOIN_KEY not in info:
-            raise OSError("it must be upgraded first")
         with self._cluster.open_stream(member.address, _STREAM, runtime.monotonic() + _CONNECT_TIMEOUT) as connection:
             connection.settimeout(_IO_TIMEOUT)
             connection.sendall(f"{line}\n".encode())

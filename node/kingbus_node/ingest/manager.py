@@ -33,14 +33,12 @@ from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.cluster.metadata import MetadataWriter
-from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.client.connection import ServerConnection, brief_connection
-from kingbus_node.dbserver.errors import Refused, ServerError
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.semi_sync_dumps import end_earlier_dumps, enough_other_replicas
-from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.ingest.standby_keeper import StandbyKeeper
@@ -140,7 +138,6 @@ class IngestManager:
         self._lend = lend
         self._cluster = cluster
         self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now, lambda: log.state.executed)
-        self._marks = DumpMarks(lambda: cluster.members_without(MARKED_DUMPS))
         self.standby = standby
         self._takes_over = False  # the next reader directly follows another
         self._tidied: ActiveDump | None = None  # the last dump whose predecessors were ended
@@ -353,8 +350,7 @@ class IngestManager:
         settings = effective_settings(self._config, metadata)
         try:
             with brief_connection(endpoint, settings, _QUERY_TIMEOUT) as connection:
-                all_marked = self._marks.all_marked(metadata)
-                return enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)
+                return enough_other_replicas(connection, metadata.cluster_uuid, all_marked=True)
         except ServerError as error:
             logger.info("source %s: cannot count its other semi-sync replicas: %s", endpoint, error)
             return 0
@@ -431,7 +427,7 @@ class IngestManager:
         settings = effective_settings(config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=config.serve.listen.port)
         propose = partial(self.metadata.update, leader_term)
-        poll = SourcePoll(settings, identity, self._log, propose, self._marks, self._monitor.progress)
+        poll = SourcePoll(settings, identity, self._log, propose, self._monitor.progress)
         reader = SourceReader(
             settings,
             self._log,
@@ -442,8 +438,6 @@ class IngestManager:
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
             on_file=self._on_file,
-            check_members=self._check_members,
-            all_marked=self._marks.all_marked,
             standby=self.standby,
             takes_over=takes_over,
             has_encrypted_volume=lambda: self._config.storage.encrypted_volume,
@@ -488,14 +482,6 @@ class IngestManager:
             end_earlier_dumps(connection, self._log.state.metadata.cluster_uuid, dump.info.lock)
             self._tidied = dump
         recorder.poll(connection)
-
-    def _check_members(self) -> None:
-        """Refuse to do without GTIDs while a member would then lead or serve wrongly."""
-        if names := self._cluster.members_without(POSITIONS):
-            raise Refused(
-                "the source's gtid_mode is not ON, and these nodes run a release that needs GTIDs, or cannot be "
-                f"reached: {', '.join(names)}. Upgrade or start them"
-            )
 
     def _stop_reader(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""
@@ -563,8 +549,6 @@ class IngestManager:
         if not known or known != (derived or known):
             missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))
             missing |= Metadata.protected.to(()) | Metadata.promotion.to(None)
-        if not known:
-            missing |= Metadata.marked_dumps.to(True)
         if Metadata.settings.name not in metadata:
             missing |= Metadata.settings.to(seed(self._config))
         return missing

@@ -25,7 +25,6 @@ from kingbus_node.dbserver.facts.semi_sync import SemiSync, read_semi_sync
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
 from kingbus_node.ingest.address_watch import AddressDecision, AddressWatch, Sighting
-from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.source.commit_progress import CommitProgress
@@ -94,7 +93,6 @@ class SourcePoll:
         replica: ReplicaIdentity,
         log: Log,
         propose: Callable[[Change, float], object],
-        marks: DumpMarks,
         commits: Callable[[Address], CommitProgress | None],
     ) -> None:
         """`propose` is `MetadataWriter.update` for the current term."""
@@ -102,7 +100,6 @@ class SourcePoll:
         self._replica = replica
         self._log = log
         self._propose = propose
-        self._marks = marks
         self._commits = commits
         self._due = threading.Event()
         self._interrupter = Interrupter()
@@ -239,8 +236,6 @@ class SourcePoll:
             else:
                 find_imports(connection)
         self._store_variables(identity, variables)
-        marked = self._marks.changes(time.monotonic())
-        self._store(identity, lambda metadata: metadata.difference(marked))
         return INTERVAL
 
     def _look_for_other_replicas(
@@ -250,7 +245,7 @@ class SourcePoll:
         A dump that began before MariaDB's semi-sync was turned on does not acknowledge, but the next one would.
         """
         metadata = self._log.state.metadata
-        all_marked = (at_login.is_marked or not at_login.semi_sync) and self._marks.all_marked(metadata)
+        all_marked = at_login.is_marked or not at_login.semi_sync
         others = metadata.other_acknowledgers
         if not others and (others := enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)):
             self._store(at_login.identity, lambda known: known.difference(Metadata.other_acknowledgers.to(others)))

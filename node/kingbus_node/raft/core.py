@@ -820,8 +820,7 @@ class Raft:
         The heartbeat alone proves no quorum: a leader that is partitioned together with this node keeps sending until
         it steps down. Nor does its arrival time: it may have been delayed, or queued while this process was paused.
         """
-        seconds = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
-        self._quorum_contact = max(self._quorum_contact, seconds)
+        self._quorum_contact = max(self._quorum_contact, contact / 1e6)
 
     def _matches(self, index: int, term: int) -> bool:
         """Return whether this log matches the leader's at `index`. Committed entries always must (3.6.3)."""

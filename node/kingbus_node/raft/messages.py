@@ -95,7 +95,7 @@ class Append(NamedTuple):
         round trip. 0 in a commit notification, which needs no response
     :param prev_index: the index before `entries`; 0 skips the consistency check
     :param prev_term: the term at `prev_index`. In a heartbeat: the leader's last quorum contact, in microseconds of the
-        *receiver's* clock; 1 if unknown, 0 from release 0.1.0
+        *receiver's* clock; 1 if unknown
     :param commit: the leader's commit index
     """
 
@@ -115,9 +115,9 @@ class AppendReply(NamedTuple):
     :param received: the last entry that matches the leader's log, durable or not
     :param rejected: the `prev_index` that failed the consistency check, or 0
     :param hint_index: after a rejection, the last entry that could match, which the leader probes next. Otherwise the
-        sender's clock in microseconds; 0 from release 0.1.0
+        sender's clock in microseconds
     :param hint_term: after a rejection, the term at `hint_index`. Otherwise the sender's encoded ``pace.Pace``; 0 if
-        it has none, as in earlier releases
+        it has none
     :param incarnation: the sender's incarnation
     :param admitted: the cluster has admitted that incarnation: see ``incarnation``
     :param full: the sender has no space for entries from the source, or cannot write at all
@@ -183,8 +183,6 @@ class _Type(enum.IntEnum):
     APPEND_REPLY = 6
     INSTALL = 7
     TIMEOUT_NOW = 8
-    FORM = 9
-    FORM_REPLY = 10
 
 
 # Plain values for the two messages that every entry needs: looking up a member of an enum is slow.
@@ -265,8 +263,8 @@ def _decode_rare(view: memoryview) -> Message:
             )
         case _Type.TIMEOUT_NOW:
             return TimeoutNow(*_unpack(_TERM, view))
-        case _:  # FORM and FORM_REPLY, by which empty nodes of release 0.1.0 ask whether their peers are empty too
-            return VoteReply(0, False)  # term 0 is stale, so this has no effect
+        case other:
+            raise ProtocolError(f"unexpected Raft message of type {other.name}")
 
 
 def _unpack(layout: struct.Struct, view: memoryview) -> tuple[Any, ...]:

@@ -66,7 +66,7 @@ class Pace(NamedTuple):
 
     @classmethod
     def decode(cls, code: int) -> Pace | None:
-        """Return the pace that `encode` has encoded, or None for 0, which earlier releases send."""
+        """Return the pace that `encode` has encoded, or None for 0, which stands for none."""
         if not code:
             return None
         best, typical, longest, best_delay, delay = (code >> place * _BITS & _MAX_MS for place in (4, 3, 2, 1, 0))

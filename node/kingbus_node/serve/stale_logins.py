@@ -1,7 +1,7 @@
 """Tells the leader which connected replicas could not log in again, so that it does not rely on them for a failover.
 
 A session outlives the password with which it logged in. Only the node that serves it knows that password's hash. Nodes
-send nothing while all logins are valid, and neither do those of earlier releases.
+send nothing while all logins are valid.
 """
 
 import logging

@@ -2,7 +2,7 @@
 
 import itertools
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from typing import Final, Protocol
@@ -63,8 +63,6 @@ class Connector:
         settings: SourceSettings,
         replica: ReplicaIdentity,
         switch: Switch | None,
-        check_members: Callable[[], None],
-        all_marked: Callable[[Metadata], bool],
         standby: Standby | None,
         *,
         takes_over: bool,
@@ -74,8 +72,6 @@ class Connector:
         self._has_timed_out = False
         self.by_position = False
         """Whether the last dump was planned without GTIDs."""
-        self._check_members = check_members
-        self._all_marked = all_marked
         self._wanted: Iterator[str] = iter(())  # the server that each of the next connections must reach
         self._context = context
         self._log = context.log
@@ -173,9 +169,7 @@ class Connector:
                     "directories on encrypted volumes, and set storage.encrypted_volume: true"
                 )
             with refusing_bad_replies(connection):
-                info, changes = settle_semi_sync(
-                    connection, info, settings, state.metadata, all_marked=self._all_marked(state.metadata)
-                )
+                info, changes = settle_semi_sync(connection, info, settings, state.metadata)
             changes |= metadata_changes(state, info, plan, self._pending_switch())
             if variables is not None and (
                 Metadata.source.name in changes or variables != stored_variables(state.metadata)
@@ -266,8 +260,6 @@ class Connector:
             ):
                 raise Refused(ANONYMOUS_WHILE_ON)
             return plan
-        if not state.metadata.by_position:
-            self._check_members()
         end = partial(_binlog_end, connection)
         return plan_by_position(
             log, info, server_id, start, file_is_gone=file_is_gone, binlog_end=end, reset_log=reset_log

@@ -43,7 +43,7 @@ def lock_group(settings: SourceSettings, cluster_uuid: str) -> str:
 
 
 def settle_semi_sync(
-    connection: ServerConnection, info: SourceInfo, settings: SourceSettings, metadata: Metadata, *, all_marked: bool
+    connection: ServerConnection, info: SourceInfo, settings: SourceSettings, metadata: Metadata
 ) -> tuple[SourceInfo, Changes]:
     """Mark a connection that has negotiated semi-sync, or withdraw it if other replicas are to acknowledge.
     Return the connection's properties afterwards, and what the log must remember. Raises ServerError.
@@ -53,7 +53,7 @@ def settle_semi_sync(
     if info.semi_sync and not info.clusters:  # a Kingbus cluster waits for nobody
         info = replace(info, lock=mark_dump(connection, lock_group(settings, metadata.cluster_uuid)))
         if is_optional and not others and not info.semi_sync_dormant:
-            others = enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked and info.is_marked)
+            others = enough_other_replicas(connection, metadata.cluster_uuid, all_marked=info.is_marked)
         if others:
             withdraw_semi_sync(connection, info.lock)
             info = replace(info, semi_sync=False, lock=None)

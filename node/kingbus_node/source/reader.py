@@ -33,7 +33,6 @@ from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.problems import Message, Problem, Text
@@ -62,7 +61,6 @@ class SourceReader:
         consensus: Proposer,
         replica: ReplicaIdentity,
         *,
-        check_members: Callable[[], None],
         heartbeat: float = HEARTBEAT,
         entry_bytes: int = TARGET,
         on_end: Callable[[], None] = lambda: None,
@@ -70,7 +68,6 @@ class SourceReader:
         lend: Lender | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
         on_file: Callable[[], None] = lambda: None,
-        all_marked: Callable[[Metadata], bool] = lambda _metadata: False,
         standby: Standby | None = None,
         takes_over: bool = False,
         has_encrypted_volume: Callable[[], bool] = lambda: False,
@@ -78,13 +75,11 @@ class SourceReader:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
         log: the log that `consensus` writes.
-        check_members: raises Refused unless all nodes support a source without GTIDs.
         entry_bytes: the target size of entries.
         switch: the source switch that `settings` come from, if the log has other settings.
         lend: hands the connection to the Raft loop once caught up (`live`). Without it, this thread does all reading.
         on_ack: called after each acknowledgement with the seconds since the source's commit.
         on_file: called in the thread whenever a dump starts, or reaches another file.
-        all_marked: returns whether every dump of this cluster on the source is marked (`other_replicas`).
         standby: keeps a session on which a dump can start without a login.
         takes_over: another reader, on any node, has just stopped. The first dump then starts on that session.
         has_encrypted_volume: returns ``storage.encrypted_volume``, without which no log begins with encrypted binlogs.
@@ -101,9 +96,7 @@ class SourceReader:
             log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack, has_encrypted_volume
         )
         self._stopped = self._context.interrupter.stopped
-        self._connector = Connector(
-            self._context, settings, replica, switch, check_members, all_marked, standby, takes_over=takes_over
-        )
+        self._connector = Connector(self._context, settings, replica, switch, standby, takes_over=takes_over)
         self._missing = MissingFinder(log)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
         # The files of the `UnexpectedFile`s since the last failure. With only the last one, two such files would each

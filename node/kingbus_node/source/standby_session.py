@@ -76,7 +76,7 @@ class StandbySession:
             session = cls(connection, settings, replica, info)
             with refusing_bad_replies(connection):
                 if may_stop_acknowledging(settings) and enough_other_replicas(
-                    connection, replica.uuid, all_marked=metadata.marked_dumps
+                    connection, replica.uuid, all_marked=True
                 ):
                     raise Refused("the source has other semi-sync replicas")
                 if info.dialect.is_mariadb and read_variable(connection, "thread_handling") == "pool-of-threads":

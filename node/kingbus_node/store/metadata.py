@@ -360,7 +360,6 @@ class Metadata(Mapping[str, Json]):
     semi_sync: Key[bool] = Key("semi_sync", False)  # a source has used it with this cluster
     # How many other semi-sync replicas were seen, if Kingbus leaves acknowledging to them: see `source.other_replicas`.
     other_acknowledgers: Key[int] = Key("other_acknowledgers", 0)
-    marked_dumps: Key[bool] = Key("marked_dumps", False)  # no dump of an earlier release is left on the source
     cut_off_nodes: Key[Sequence[str]] = Key("cut_off_nodes", ())  # gave up the leadership, as they did not reach it
     gtid_mode: Key[str] = Key("gtid_mode", GTIDS_ON)  # as the leader last read it
     # The first GTIDs after the log's last anonymous transaction: "" until one follows, None if it never had any.
@@ -459,11 +458,6 @@ class Metadata(Mapping[str, Json]):
     def by_position(self) -> bool:
         """Whether GTIDs cannot say how far the log has come, so that it is bound to one server and one history."""
         return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous == ""
-
-    @property
-    def needs_positions(self) -> bool:
-        """Whether a node that assumes GTIDs would lead or serve this log wrongly."""
-        return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous is not None
 
     def may_lack_anonymous(self, gtids: ExecutedSet) -> bool:
         """Return whether a server's GTIDs leave open if it has the log's transactions without one."""

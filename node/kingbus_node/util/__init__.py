@@ -9,7 +9,8 @@ Among them:
 `sql_syntax`   splits SQL into tokens; `binlog.statement_kind` and `dbserver.create_table` read whole statements
 `problems`     the type of a problem, with its summary, cause and advice, and the base class of errors for users
 `suggestions`  builds the commands that messages suggest
-`older_texts`  the one place that parses Kingbus's own sentences, as older nodes and stored records have them
+`older_texts`  the one place that parses Kingbus's own sentences, as stored records have them
+`last_release` the oldest release that may run beside this one
 `waiting`      polls for a condition outside this process
 
 Tests: ``tests/unit/util/``. The reading of SQL text is tested in ``tests/unit/binlog/`` and ``tests/unit/dbserver/``,

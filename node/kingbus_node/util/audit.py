@@ -39,7 +39,7 @@ class AuditEntry:
     """One request. The names of the fields are those in the log, and are part of the peer protocol."""
 
     action: str
-    client: str = ""  # the IP address; empty if a node of an earlier release has forwarded the request
+    client: str = ""  # the IP address; empty for a node's own request
     user: str = ""  # the SQL user, or the name that an HTTP client claims
     arguments: str = ""
     via: str = ""  # the node that has forwarded the request

@@ -1,5 +1,5 @@
-"""Reads what Kingbus itself has written, where only the text is left: the messages of older nodes, stored records,
-logs, and the refusals in a greeting between nodes. Other code decides by a field, a type or a code.
+"""Reads what Kingbus itself has written, where only the text is left: stored records, logs, HTTP headers, and the
+refusals in a greeting between nodes. Other code decides by a field, a type or a code.
 
 The phrases are those that the releases send, so they must not change. `without_cause` also gets
 ``protected.reasons``, which no release sends in parts.
@@ -9,7 +9,7 @@ import re
 import shlex
 from typing import Final
 
-from kingbus_node.util.problems import Message, Problem, Text
+from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import PROGRAM, Suggestion
 
 UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"
@@ -18,7 +18,6 @@ UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"
 DIALING_TOO: Final = "a connection is being made the other way round"
 """The refusal of a link by a node that is dialing too. For the same reason, this release sends it as well."""
 
-_MAX_CAUSES: Final = 20  # a server's error may have any number of colons, and a problem is rendered recursively
 _COMMAND_START: Final = f"`{PROGRAM} "
 _COMMAND: Final = re.compile(rf"""{_COMMAND_START}((?:[^`'"\n]|'[^']*'|"[^"]*")+)`""")
 
@@ -45,12 +44,6 @@ def read_message(text: str) -> Text:
     return Message(*pieces, text[end:])
 
 
-def read_command(line: str) -> Suggestion | str:
-    """Return a command line as a typed command, or unchanged if it is more than one command of Kingbus."""
-    command = _split(line.removeprefix(f"{PROGRAM} "))
-    return command if command is not None and str(command) == f"`{line}`" else line
-
-
 def _split(arguments: str) -> Suggestion | None:
     """Return the command with these shell-quoted arguments, or None if they are not valid words."""
     try:
@@ -61,16 +54,6 @@ def _split(arguments: str) -> Suggestion | None:
 
 
 # Errors and refusals
-
-
-def needs_purged(replica_error: str) -> bool:
-    """Return whether the error that a replica got says that its next binlog file is gone."""
-    return "purged" in replica_error.lower() or "first log file" in replica_error
-
-
-def refuses_field(refusal: str, name: str) -> bool:
-    """Return whether the admin API has refused a request because it does not know the field `name`."""
-    return f"{name}: unknown key" in refusal
 
 
 def refuses_stream_kind(refusal: str) -> bool:
@@ -90,26 +73,6 @@ def read_last_error(log: str) -> Text:
 # Health
 
 
-def split_health(text: str) -> list[tuple[str, str]]:
-    """Return the summary and the reason of each problem in a health text that came without findings."""
-    parts = (part.partition(": ") for part in text.split("; "))
-    return [(summary, reason) for summary, _, reason in parts]
-
-
-def read_problem(text: str) -> Problem:
-    """Return the problem, without a code, for a text of the form ``summary: cause: deeper cause``."""
-    *summaries, deepest = text.split(": ", _MAX_CAUSES)
-    problem = Problem("", deepest)
-    for summary in reversed(summaries):
-        problem = Problem("", summary, problem)
-    return problem
-
-
 def without_cause(text: str, cause: str) -> str:
     """Remove `cause` from each problem that ends with it, in a text that lists problems with semicolons."""
     return text.removesuffix(f": {cause}").replace(f": {cause}; ", "; ")
-
-
-def states(problems: str, fact: str) -> bool:
-    """Return whether a text that lists problems with semicolons has `fact` as whole clauses."""
-    return bool(re.search(rf"(?:^|[:;] ){re.escape(fact)}(?:$|[:;.] )", problems))

@@ -7,7 +7,7 @@ if TYPE_CHECKING:
 
 _BY_ERROR: Final = {
     "missing": "missing; expected a value",
-    "extra_forbidden": "unknown key",  # the command line matches this text to detect an older node
+    "extra_forbidden": "unknown key",
     "invalid_key": "expected text as a key",
     "literal_error": "expected {expected}",
     "enum": "expected {expected}",

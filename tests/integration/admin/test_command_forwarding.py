@@ -190,7 +190,7 @@ def test_thread_exhaustion_gives_retryable_error(kitchens: list[Kitchen], monkey
     follower.forward(follower.bake, ["bread"])
 
 
-def test_older_leader_without_forwarding_must_be_called_directly(kitchens: list[Kitchen]) -> None:
+def test_leader_that_serves_no_such_stream_must_be_called_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
     unsupported = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake}, None)
     with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as rejected:

@@ -10,6 +10,7 @@ import pytest
 from support.clusters.lab import TIMEOUT, Lab, Node, contents, new_deadline, note, notes
 from unit.store.samples import Source, executed
 
+from kingbus_node import __version__
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
@@ -404,9 +405,8 @@ def test_node_info_reaches_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(2, info={"admin": "10.0.0.1:8080"})
     lab.write("start")
     first, second = nodes
-    wait_until(
-        lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, TIMEOUT, "it is told", interval=0.005
-    )
+    expected = {"admin": "10.0.0.1:8080", "version": __version__}
+    wait_until(lambda: first.cluster.info_of(second.name) == expected, TIMEOUT, "it is told", interval=0.005)
     assert {m.name: m.address for m in first.cluster.members()}[second.name] == second.address
     assert first.cluster.info_of("nobody") == {}
 

@@ -64,7 +64,6 @@ class Ingest:
             log,
             node.leader_term(),
             ReplicaIdentity(4242, UUID),
-            check_members=lambda: None,
             heartbeat=1.0,
             entry_bytes=self.entry_bytes,
             has_encrypted_volume=lambda: True,

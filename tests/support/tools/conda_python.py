@@ -1,6 +1,6 @@
 """conda-forge's Python. It is built against an old C library and old kernel headers, and so lacks some functions.
 
-As a program (`make test-conda`), it installs Kingbus on it and runs `kingbus demo --check` with the given arguments.
+As a program (`make test-conda`), it installs Kingbus on it and runs `kingbus demo` with the given arguments.
 """
 
 import subprocess
@@ -47,7 +47,7 @@ def check_demo(arguments: list[str]) -> None:
         locks = ["-r", ROOT / "requirements/build.txt", "-r", ROOT / "requirements/node.txt"]
         subprocess.run([*install, "--require-hashes", "--no-compile", *locks], check=True)
         subprocess.run([*install, "--no-deps", "--no-build-isolation", "--editable", ROOT], check=True)
-        subprocess.run([programs / "kingbus", "demo", "--check", *arguments], check=True)
+        subprocess.run([programs / "kingbus", "demo", *arguments], check=True)
 
 
 def main() -> None:

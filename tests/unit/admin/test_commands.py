@@ -15,7 +15,6 @@ from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.admin.commands import AdminCommands
-from kingbus_node.api.source import WaitsFor
 from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
@@ -37,7 +36,6 @@ from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
-from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
@@ -475,10 +473,3 @@ def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None
 def test_rejections_keep_the_numbers_that_released_nodes_send() -> None:
     assert [kind.value for kind in Rejection] == [400, 403, 404, 409, 415, 422, 500, 501, 502, 503, 504]
     assert Rejection(429) is Rejection.REMOTE_FAILED
-
-
-@pytest.mark.parametrize(("older_nodes", "cause"), [([], WaitsFor.SERVER), (["node-2"], None)])
-def test_source_details_have_no_stall_cause_that_an_older_node_cannot_decode(bench, older_nodes, cause):
-    status = replace(bench.ingest.status(), commits=CommitProgress(WaitsFor.SERVER, 9.0))
-    bench.ingest.status, bench.cluster.members_without = lambda: status, lambda _: older_nodes
-    assert bench.commands.source().status.commits_wait_for is cause

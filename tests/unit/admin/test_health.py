@@ -258,16 +258,6 @@ def test_finding_keeps_its_code_and_its_typed_commands_when_nodes_are_combined()
     assert finding.advice.startswith("Run `kingbus source rejoin '[::1]:3306'`, or")
 
 
-def test_finding_of_an_older_node_is_merged_with_the_same_typed_one():
-    full = replace(FOLLOWER, suspended="full", storage=replace(STATUS.storage, low_on_space=True))
-    older = asdict(assess(replace(full, node="node-3")))
-    older["findings"] = [{key: older["findings"][0][key] for key in ("summary", "reason", "advice", "nodes")}]
-    (finding,) = combine([asdict(assess(full)), older]).findings
-    assert (finding.code, finding.nodes) == (ProblemCode.DISK_FULL, ["node-2", "node-3"])
-    (finding,) = combine([older]).findings
-    assert (finding.code, finding.parts, finding.advice) == ("", None, FREE_SPACE)
-
-
 def test_cause_that_another_problem_states_is_left_out_of_a_typed_reason():
     reason = Problem("no_binlogs", "no binlogs yet", "Access denied")
     unready = replace(FOLLOWER, ready=False, reasons=[str(reason)], reason_parts=[ProblemParts.of(reason)])
@@ -336,22 +326,6 @@ def test_failover_settings_that_stay_different_between_nodes_are_reported(other,
         for status, config in ((HEALTHY, own), (FOLLOWER, other))
     )
     assert text in merge_status(local, "node-1", {"node-2": (200, remote)}, [])["verdict"]["text"]
-
-
-def test_health_of_older_nodes_is_merged_by_text():
-    def merged(*reports):
-        found = combine(reports)
-        return found.state, found.text
-
-    well, away, down = (
-        {"state": s, "text": t} for s, t in (("healthy", "all is well"), ("degraded", "a"), ("down", "d"))
-    )
-    assert merged(well, well) == ("healthy", "all is well")
-    assert merged(well, None, away, away) == ("degraded", "a")
-    assert merged(down, down) == ("down", "d")
-    assert merged(away, down) == ("degraded", "a; d")
-    full = [{"state": "degraded", "text": f"{node} takes nothing more; make room there"} for node in "ab"]
-    assert merged(*full) == ("degraded", "a takes nothing more; make room there; b takes nothing more")
 
 
 def test_same_problem_on_several_nodes_is_one_finding():

@@ -123,13 +123,6 @@ def test_purge_lists_stranded_replicas_known_to_any_node(node: str) -> None:
     assert [one["id"] for one in lost] == ["refused", "asks for this file", DISCONNECTED.id]
 
 
-@pytest.mark.parametrize(("error", "count"), [("Could not find first log file name", 0), ("more GTIDs", 1)])
-def test_older_node_shows_only_by_the_error_text_that_a_replica_is_already_cut_off(error: str, count: int) -> None:
-    replica = asdict(replace(DISCONNECTED, file=None, error=error))
-    del replica["needs_purged"]
-    assert len(stranded_replicas({"replicas": [replica]}, [Binlog("binlog.000001", 500, True)])) == count
-
-
 def test_stranded_replica_check_counts_omitted_bytes() -> None:
     """A promoted replica's first file begins with transactions that the cluster already has. These count in positions,
     but not in the file's size.
@@ -233,7 +226,7 @@ def test_https_peers_verify_certificates(trusted: bool, tmp_path: Path) -> None:
         assert ask(follower, "/v1/status").json["silent"] == ([] if trusted else ["node-1"])
 
 
-def test_forget_reaches_other_nodes_under_the_name_that_earlier_releases_know(monkeypatch) -> None:
+def test_forget_reaches_other_nodes(monkeypatch) -> None:
     paths = []
 
     async def ask_all(_self, _request, _members, path, _method):
@@ -243,4 +236,4 @@ def test_forget_reaches_other_nodes_under_the_name_that_earlier_releases_know(mo
     monkeypatch.setattr("kingbus_node.admin.peers.Peers.ask_all", ask_all)
     with trio() as cluster:
         cluster.ask("node-2", "/v1/replicas/a%2Fb?forget=true", method="DELETE")
-    assert paths == ["/v1/replicas/a%2Fb?away=true"]
+    assert paths == ["/v1/replicas/a%2Fb?forget=true"]

@@ -46,17 +46,12 @@ def test_other_clients_get_strings(cluster, node):
     assert response.json["protected"]["reasons"] == [str(ADVICE), SERVER_ERROR]
 
 
-def test_commands_are_found_in_the_strings_of_an_older_node():
-    assert commands(decode_messages({"warnings": [str(ADVICE)]})["warnings"]) == [[REJOIN]]
-
-
 def test_part_of_a_later_release_is_shown_by_its_text():
     parts = [{"text": "see "}, {"link": "/docs", "text": "the manual"}, {"command": []}]
     assert decode_messages({"$message": parts}) == "see the manual"
 
 
-@pytest.mark.parametrize(("is_older_leader", "in_error"), [(False, []), (True, [suggest("binlogs purge")])])
-def test_follower_gets_the_commands_in_the_result_of_a_forwarded_command(is_older_leader, in_error):
+def test_follower_gets_the_commands_in_the_result_of_a_forwarded_command():
     result = DrainResult("db2", "drained", "db1", warnings=[ADVICE, SERVER_ERROR])
     forwarder = SimpleNamespace(
         _cluster=SimpleNamespace(commit_index=1, wait_readable=lambda _index, _deadline: None),
@@ -65,7 +60,5 @@ def test_follower_gets_the_commands_in_the_result_of_a_forwarded_command(is_olde
         _check_proof=lambda _proof: None,
     )
     response = json.loads(json.dumps(LeaderForwarder._run(forwarder, "drain", [], {}, "", AuditEntry("drain"))))
-    assert response["answer"]["warnings"] == [str(ADVICE), SERVER_ERROR]  # which is all that an older follower reads
-    if is_older_leader:
-        del response["typed"]
-    assert commands(LeaderForwarder._result_of(forwarder, "drain", response, "node-1").warnings) == [[REJOIN], in_error]
+    assert response["answer"]["warnings"] == [str(ADVICE), SERVER_ERROR]  # 0.6.0 needs this form too
+    assert commands(LeaderForwarder._result_of(forwarder, "drain", response, "node-1").warnings) == [[REJOIN], []]

@@ -18,13 +18,13 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.changes import drain
 from kingbus_node.jobs.cluster_files.layout import UNIT
 
-OLD_LEADER = {
+LEADER = {
+    "managed": True,
     "server": "db1:3306",
     "open": True,
     "protected": {"state": "protected"},
     "candidates": [{"server": "db2:3306", "able": True, "reasons": []}],
 }
-LEADER = OLD_LEADER | {"managed": True}
 
 
 def printed(name):
@@ -103,11 +103,8 @@ def invoke(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     ("primary", "options", "outcome"),
     [
-        (OLD_LEADER, ["db1"], (0, ["/v1/source/promote", "fence after 0"])),
-        (OLD_LEADER, ["db2"], (0, ["fence after 0"])),
-        (OLD_LEADER, ["db2", "--undo"], (0, ["unmark"])),
-        (OLD_LEADER | {"managed": False}, ["db1"], (0, ["fence after 0"])),
-        (OLD_LEADER | {"managed": False}, ["db2", "--undo"], (0, ["unfence"])),
+        (LEADER | {"managed": False}, ["db1"], (0, ["fence after 0"])),
+        (LEADER | {"managed": False}, ["db2", "--undo"], (0, ["unfence"])),
         (LEADER, ["db1"], (0, ["/v1/source/drain", "fence after 20"])),
         (None, ["db1"], (0, ["fence after 20"])),
         (None, ["db1", "--wait", "5"], (0, ["fence after 5"])),

@@ -3,17 +3,11 @@
 import re
 import shutil
 import textwrap
-from types import SimpleNamespace
 
 import pytest
 from support.manual.documents import blocks
 from support.tools.haproxy import RELEASED_FILE
-from unit.admin.fakes import FakeNode
-from unit.admin.servers import serving
 
-from kingbus_node.admin.server import AdminServer
-from kingbus_node.api.client import AdminClient
-from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.setup.haproxy import write_configuration
 
@@ -123,18 +117,6 @@ def test_own_file_is_left_alone(tmp_path):
     assert "haproxy.cfg.new" in write(tmp_path)
     assert (tmp_path / "haproxy.cfg").read_text() == own
     assert "server db2:3306" in (tmp_path / "haproxy.cfg.new").read_text()
-
-
-def test_rotation_warns_only_of_nodes_whose_checks_need_the_token(monkeypatch):
-    notes, routes = [], AdminServer.routes
-    with serving(FakeNode()) as new:
-        monkeypatch.setattr(AdminServer, "routes", lambda self: [one for one in routes(self) if one.path != "/route"])
-        with serving(FakeNode()) as old:
-            apis = {"new": new, "old": old}
-            clients = {name: AdminClient([f"http://{api.address}"], None, None, 30) for name, api in apis.items()}
-            deployment = SimpleNamespace(clients=lambda: clients, files=None, old_nodes=())
-            RunningNodes(deployment, SimpleNamespace(note=notes.append), force=False).warn_of_checks_with_token()
-    assert [note.split()[1] for note in notes] == ["old"]
 
 
 @pytest.mark.parametrize("candidate", ["db#2:3306", "db'2:3306", "$HOME:3306", "db2,db3:3306", "dö:3306"])

@@ -65,13 +65,6 @@ def test_the_first_line_fits_if_no_node_responds():
         assert printed.count("Connection refused") == 7
 
 
-def test_the_long_text_of_an_older_node_is_split():
-    text = f"the source db:3306 is not read from: {NO_KEY}; a serves no replicas: {NOTHING_YET}"
-    printed = report(replace(STATUS, verdict=Health("degraded", text), source=REFUSED)).plain
-    assert printed.splitlines()[0].endswith("Degraded: the source db:3306 is not read from (and 3 more problems)")
-    assert printed.count("source.public_key_file") == 1
-
-
 def test_rows_keep_the_reasons_that_are_not_listed_above():
     protected = Protection("unprotected", ["db2 is behind"])
     now = replace(STATUS, protected=protected, suspended="its disk is full: 3 MiB are free")
@@ -105,12 +98,11 @@ def test_ready_row_omits_the_cause_that_a_problem_states():
     assert not any(row.startswith("Waiting") for row in rows)
 
 
-@pytest.mark.parametrize("has_words", [True, False], ids=["this release", "older release"])
-def test_commands_for_missing_transactions_are_spelt_for_the_plugin(monkeypatch, has_words):
+def test_commands_for_missing_transactions_are_spelt_for_the_plugin(monkeypatch):
     monkeypatch.setenv(PLUGIN_OPTIONS_VARIABLE, "")
     pipeline = "mysqlbinlog a.binlog | mysql"
-    way = WayToContinue("Keep them.", pipeline, () if has_words else None)
-    words = ("binlogs", "export", "--to", "a b") if has_words else None
+    way = WayToContinue("Keep them.", pipeline, ())
+    words = ("binlogs", "export", "--to", "a b")
     missing = MissingTransactions("db:3306", "0-1-8", 1, "", "kingbus binlogs export --to 'a b'", [way], words)
     rows = missing_rows(replace(REFUSED, missing_transactions=missing))
     assert (rows["Save them"], rows["Command 1"]) == ("kubectl kingbus binlogs export --to 'a b'", pipeline)

@@ -9,7 +9,7 @@ from unit.failover.observations import DB1, observation, with_failover
 
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.failover.outage import Found
-from kingbus_node.failover.outage_watch import _ANSWERS, _classify, _probe_timeout, _tally, _without_stragglers
+from kingbus_node.failover.outage_watch import _classify, _probe_timeout, _tally, _without_stragglers
 from kingbus_node.util import runtime
 
 LEFT = "the source has left"
@@ -47,12 +47,6 @@ def test_only_a_refused_connection_or_a_missing_name_shows_that_there_is_no_serv
 def test_source_has_left_only_if_a_majority_of_all_voters_says_so(found, answers, voters, is_confirmed, has_left):
     outage = _tally(DB1, found, answers, voters)
     assert (outage.is_confirmed, outage.has_left) == (is_confirmed, has_left)
-
-
-@pytest.mark.parametrize("found", Found)
-def test_leader_of_an_earlier_release_understands_every_answer(found):
-    assert _ANSWERS[found] is not None
-    assert (_ANSWERS[found] is True) == (found is Found.SOURCE)
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,6 @@ class MemoryCluster(MemoryLog):
     def __init__(self) -> None:
         super().__init__()
         self.cluster_id = "a-cluster"
-        self.members_without = lambda _feature: []
         self.current: FakeLeaderTerm | None = None
         self.listeners: list[TermListener] = []
         self.refused = 0
@@ -63,9 +62,6 @@ class MemoryCluster(MemoryLog):
     @property
     def has_quorum_contact(self) -> bool:
         return True
-
-    def members_without(self, _feature: str, /) -> list[str]:
-        return []
 
     def leader_term(self) -> FakeLeaderTerm:
         if self.current is None:

@@ -38,8 +38,8 @@ class Killed(BaseException):
 class Nodes:
     """Notes the token to log in with, and the valid ones, whenever the files are applied."""
 
-    def __init__(self, directory: Path, old_nodes=(), killed_at: int | None = None) -> None:
-        self.files, self.old_nodes, self._killed_at = ClusterFiles(directory), old_nodes, killed_at
+    def __init__(self, directory: Path, killed_at: int | None = None) -> None:
+        self.files, self._killed_at = ClusterFiles(directory), killed_at
         self.states: list[tuple[str, set[str]]] = []
 
     def apply(self) -> None:
@@ -136,15 +136,6 @@ def test_kept_secret_is_valid_until_it_is_discarded(directory: Path):
     assert rotation.progress.find(kept) is None
 
 
-def test_node_of_an_earlier_release_needs_force(directory: Path):
-    before = contents(directory)
-    with refused(Reason.SETTINGS, naming=["two", "--force"]):
-        Nodes(directory, old_nodes=["two"]).rotate()
-    assert contents(directory) == before
-    Nodes(directory, old_nodes=["two"]).rotate(b"new", force=True)
-    assert (directory / "token").read_text() == "new"
-
-
 class PartlySilentNodes(Nodes):
     def view(self):
         return SimpleNamespace(nodes=(), has_failover=False)
@@ -172,10 +163,3 @@ def test_new_read_token_does_not_revive_one_that_was_withdrawn(directory: Path):
     nodes.check_token = lambda _: None
     add_read_token(nodes, Impatient(), b"new")
     assert read_only_tokens(ClusterFiles(directory).find_read_token()) == ["new"]
-
-
-def test_read_token_is_not_added_for_nodes_that_would_restart(directory: Path):
-    before = contents(directory)
-    with refused(Reason.OLD_RELEASE):
-        add_read_token(Nodes(directory, old_nodes=["one"]), Impatient(), None)
-    assert contents(directory) == before

@@ -17,7 +17,7 @@ def reader(name: str, host: str, *, connected: bool = True) -> SimpleNamespace:
 
 def readers_from(*statuses):
     clients = {str(number): SimpleNamespace(status=status, stale="") for number, status in enumerate(statuses)}
-    deployment = SimpleNamespace(clients=lambda: clients, files=None, old_nodes=())
+    deployment = SimpleNamespace(clients=lambda: clients, files=None)
     return RunningNodes(deployment, Observer(), force=False).readers()
 
 

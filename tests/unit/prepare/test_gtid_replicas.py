@@ -32,7 +32,7 @@ def find(**options) -> tuple[list[Address], list[str]]:
         return server(address)
 
     view = SimpleNamespace(state=SimpleNamespace(metadata=SimpleNamespace(cluster_uuid="cluster")))
-    cluster = RunningCluster(view, READERS, silent=(), knows_rejoin=True)
+    cluster = RunningCluster(view, READERS, silent=())
     found = find_replicas([server(SOURCE)], PrepareRequest(SOURCE, (), **options), cluster, log_in)
     return logins, found.obstacles
 

@@ -76,16 +76,12 @@ def test_check_warns_of_a_server_that_is_not_managed(files):
     assert any("manual_only names db2:3306" in warning for warning in check_files(files.config).warnings)
 
 
-@pytest.mark.parametrize(("reads_only", "naming"), [(False, "release on b "), (True, "--priority")])
-def test_preferences_are_refused_before_any_change(files, reads_only, naming):
+def test_preferences_of_a_read_replica_are_refused_before_any_change(files):
     context = MagicMock()
     context.client.status.return_value.is_standby = False
     deployment = context.cluster.change.return_value.__enter__.return_value
     deployment.files = files
-    deployment.clients.return_value = {
-        name: MagicMock(**{"status.return_value.supports_placement": name == "a"}) for name in "ab"
-    }
-    request = AddCandidateRequest(SERVER, FillOptions(), reads_only=reads_only, preferences=Preferences(priority=1))
-    with refused(Reason.SETTINGS, naming=naming):
+    request = AddCandidateRequest(SERVER, FillOptions(), reads_only=True, preferences=Preferences(priority=1))
+    with refused(Reason.SETTINGS, naming="--priority"):
         add_candidate(context, request)
     assert files.changes == {}

@@ -12,7 +12,6 @@ import pytest
 from simulation.world import Node, World
 
 from kingbus_node.raft.core import Role
-from kingbus_node.raft.messages import Append
 from kingbus_node.serve.read_lease import ReadLease
 
 SEEDS = range(10)
@@ -84,15 +83,6 @@ def test_votes_queued_for_paused_candidate_do_not_renew_contact(seed: int) -> No
     world.run(0.5)
     partitioned_at = partition(world, candidates)
     assert latest_contacts(world, candidates, 100)[0] <= partitioned_at
-
-
-def test_append_from_release_0_1_0_leader_counts_as_contact() -> None:
-    """That release sends no quorum contact time. Its followers must still become ready, or a rolling upgrade stalls."""
-    world, leader, (follower, _) = stable_cluster(0, 3)
-    raft, now = follower.raft, world.clock(follower) + 0.5
-    assert raft.quorum_contact < now
-    raft.step(leader.address, Append(raft.term, 10**12, 0, 0, raft.commit_index), now)
-    assert raft.quorum_contact == now
 
 
 @dataclass

@@ -192,9 +192,7 @@ class Harness:
         replica = ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001")
         lend = self._drive if live else None
         self.live_entries = 0
-        self.reader = SourceReader(
-            settings, self.log, self.log, replica, check_members=lambda: None, entry_bytes=entry_bytes, lend=lend
-        )
+        self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes, lend=lend)
         self.log.add_commit_listener(self.reader.committed)
         self.start = start
         self.switch: Switch | None = None

@@ -65,7 +65,6 @@ class Setup:
             self.log,
             self.log,
             ReplicaIdentity(100, OUR_UUID, "kingbus", 3306),
-            check_members=lambda: None,
             heartbeat=self.heartbeat,
         )
         self.log.add_commit_listener(reader.committed)

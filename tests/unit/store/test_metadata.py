@@ -22,7 +22,6 @@ STORED: list[tuple[str, str, Json]] = [
     ("variables", "source_variables", {"identity": "uuid:a", "zlib": "eNqd"}),
     ("semi_sync", "semi_sync", True),
     ("other_acknowledgers", "other_acknowledgers", 2),
-    ("marked_dumps", "marked_dumps", True),
     ("gtid_mode", "gtid_mode", "OFF"),
     ("gtids_after_anonymous", "gtids_after_anonymous", ""),
     ("reset_file", "anew", 3),

@@ -5,7 +5,6 @@ import sys
 import click
 import pytest
 
-from kingbus_node.api.typed_messages import decode_messages
 from kingbus_node.cli.job import JobOptions
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.util import logging_setup
@@ -73,13 +72,6 @@ def test_receiver_error_is_whole_only_if_its_number_is_known():
     refusal = "Got fatal error 1236 from source when reading data from binary log: 'it is purged'"
     assert cut_receiver_error(13114, refusal) == refusal
     assert "secret" not in cut_receiver_error(9999, "secret")
-
-
-def test_text_from_a_node_of_an_older_release_is_cut():
-    whole = ". The error is: Error 'Unknown database 'x'' on query. Default database: ''. Query: 'USE secret'"
-    cut = f". The error is: a statement failed: Unknown database 'x'{POINTER}"
-    plain, typed = decode_messages([whole, {"$message": [{"command": ["status"]}, {"text": whole}]}])
-    assert (str(plain), str(typed)) == (cut, f"`kingbus status`{cut}")
 
 
 @pytest.mark.parametrize("difference", ["table d.t has other values", "table d.t has 1,001 rows instead of 1,000"])

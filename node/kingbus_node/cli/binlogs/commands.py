@@ -11,7 +11,6 @@ import click
 
 from kingbus_node.api.binlogs import Binlog, PurgeResult
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
@@ -33,7 +32,6 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.cli.typed import spelling
-from kingbus_node.util import older_texts
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import interruptible
@@ -160,7 +158,7 @@ def purge(
     if until is not None:
         click.echo(f"Files that ended before {utc(until)}:", err=True)  # reveals a wrong time zone
     if keep_archived:
-        freed = _free_disk(client, to, until, dry_run=dry_run)
+        freed = client.purge(to, until, dry_run=dry_run, keep_archived=True)
         show(client.last_json, form, _freed_report(freed, dry_run=dry_run))
         return
     if dry_run or not yes:
@@ -184,17 +182,6 @@ def purge(
     show(client.last_json, form, _purged_report(result))
     if not prompts and (result.cut_off or result.silent):
         click.echo(_add_affected(Report(), result).plain, err=True)
-
-
-def _free_disk(client: AdminClient, to: str | None, before: float | None, *, dry_run: bool) -> PurgeResult:
-    try:
-        return client.purge(to, before, dry_run=dry_run, keep_archived=True)
-    except AdminError as error:
-        if not older_texts.refuses_field(str(error), "keep_archived"):
-            raise
-        raise click.ClickException(
-            f"{client.url} runs an older version without --keep-archived, so nothing was deleted: upgrade that node"
-        ) from error
 
 
 def _freed_report(result: PurgeResult, *, dry_run: bool) -> Report:

@@ -25,7 +25,7 @@ def switch_source(kubectl: Kubectl, cluster: Cluster, words: Sequence[str]) -> i
     endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
     if not all(host and port.isdigit() for host, _, port in endpoints) or not endpoints:
         fail(f"expected {FOR_PLUGIN.command(suggest('source switch', 'HOST:PORT'))}")
-    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCH_FLAGS, ["--begin-anew"]):
+    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCH_FLAGS):
         fail(
             f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCH_FLAGS)}. Put other settings in "
             "spec.source of the BinlogCluster"

@@ -22,7 +22,7 @@ from kingbus_node.raft.messages import Buffer
 from kingbus_node.util.crc import crc32
 
 MAGIC: Final = b"KBRF"
-OLDEST_VERSION: Final = 1
+OLDEST_VERSION: Final = 2
 NEWEST_VERSION: Final = 2
 PREAMBLE_SIZE: Final = 12
 MAX_TEXT: Final = 4096
@@ -67,7 +67,7 @@ class Hello:
     :param priority: the sender's configured priority
     :param cluster: the sender's cluster id; empty if it has none yet
     :param info: the sender's `ClusterOptions.info`, or the parameters of a stream
-    :param history: the sender's knowledge of the receiver's incarnations; sent from version 2 on
+    :param history: the sender's knowledge of the receiver's incarnations
     """
 
     purpose: Purpose
@@ -112,8 +112,6 @@ def _encode_history(history: PeerHistory) -> bytes:
 
 
 def _decode_history(data: bytes) -> PeerHistory:
-    if not data:
-        return EMPTY_HISTORY  # from release 0.1.0
     index, count, retired = _HISTORY.unpack_from(data)
     at = _HISTORY.size + count * _PROGRESS.size
     known = tuple(DurableProgress(*numbers) for numbers in _PROGRESS.iter_unpack(data[_HISTORY.size : at]))

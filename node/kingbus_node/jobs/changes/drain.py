@@ -1,17 +1,14 @@
 """Drains a server with the DBA's login, for when the leader cannot do it.
 
 To drain a server is to mark and fence it before it stops, after a switchover if it is the source. The CLI calls this
-module if failover is off, if the leader is of a release that knows no drains, or if the cluster does not respond
-or sends a 5xx status.
+module if failover is off, or if the cluster does not respond or sends a 5xx status.
 """
 
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from enum import Enum, auto
 from typing import Literal
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.failover import Primary
 from kingbus_node.config.loader import ConfigError
@@ -43,49 +40,28 @@ class DirectDrainResult:
     warnings: Sequence[Text] = ()
 
 
-class _Failover(Enum):
-    """The state of failover, as the cluster has reported it."""
-
-    UNKNOWN = auto()  # it has not responded
-    OFF = auto()
-    ON = auto()
-    ON_WITHOUT_DRAINS = auto()  # a node runs a release that knows no drains
-
-
-def _failover_of(primary: Primary | None) -> _Failover:
-    if primary is None:
-        return _Failover.UNKNOWN
-    if primary.managed:
-        return _Failover.ON
-    # A leader of an earlier release leaves `managed` None. Its protection is "off" if failover is not configured.
-    if primary.managed is False or primary.protected.state == "off":
-        return _Failover.OFF
-    return _Failover.ON_WITHOUT_DRAINS
-
-
 def drain_directly(context: JobContext, request: DirectDrainRequest) -> DirectDrainResult:
     """Fence the server, or undo that. Raises OperationError."""
     server = str(request.server)
     primary = request.primary
-    failover = _failover_of(primary)
+    is_managed = primary is not None and primary.managed
+    is_off = primary is not None and not primary.managed
     is_source = primary is not None and primary.server == server
     _refuse_external(context, request.server, is_source=is_source)
-    why = _why_not_by_leader(request, failover)
+    why = request.failure or "failover is off"
     result = DirectDrainResult(server, "drained", warnings=[Message("the cluster could not do this: ", why)])
     try:
         direct = DirectDrain(context.login, request.server)
         if request.undo:
-            # With failover, the fence of a replica is left to the leader, which lifts it in every release.
-            direct.undo(unfence=failover is _Failover.OFF or is_source)
+            # With failover, the fence of a replica is left to the leader.
+            direct.undo(unfence=is_off or is_source)
             return replace(result, state="undone")
-        if primary is not None and is_source and failover is _Failover.ON_WITHOUT_DRAINS:
-            result = _switch_over(context.client, primary, result)
         # After a failed request, a leader may still notice the drain and switch over. Otherwise none will.
         direct.drain(request.wait if request.failure else 0)
     except (ServerError, OperationError) as error:
         # A refused connection counts as a server that has already stopped, but only if the leader has failed to drain
         # it too. Otherwise the cause could be a wrong address or this machine's firewall.
-        if not request.undo and failover is _Failover.ON and isinstance(error.__cause__, ConnectionRefusedError):
+        if not request.undo and is_managed and isinstance(error.__cause__, ConnectionRefusedError):
             return replace(result, state="stopped")
         outcome = "may still be drained" if request.undo else "is not fenced"
         cause = Message(error, "\nThe cluster could not do this either: ", why)
@@ -107,25 +83,3 @@ def _refuse_external(context: JobContext, server: Address, *, is_source: bool) -
             Reason.IN_USE,
             advice="Name one of the cluster's own servers",
         )
-
-
-def _why_not_by_leader(request: DirectDrainRequest, failover: _Failover) -> Text:
-    """Return why the leader has not drained the server. Without a failure, the CLI has not asked it to."""
-    if request.failure:
-        return request.failure
-    if failover is _Failover.OFF:
-        return "failover is off"
-    return "a node runs an earlier release, which may unfence the server"
-
-
-def _switch_over(client: AdminClient, primary: Primary, result: DirectDrainResult) -> DirectDrainResult:
-    """Ask a leader that knows no drains for a switchover, and add the outcome to `result`."""
-    # If no candidate can be promoted, the source is only fenced.
-    ready = [one for one in primary.candidates if one.able and not one.manual_only]
-    if not ready:
-        return result
-    try:
-        promoted = client.promote(next((one for one in ready if one.is_next), ready[0]).server)
-    except AdminError as error:
-        return replace(result, warnings=[*result.warnings, Message("the switchover failed: ", error)])
-    return replace(result, source=promoted.to, closed_seconds=promoted.closed_seconds)

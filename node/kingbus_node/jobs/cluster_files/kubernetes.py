@@ -194,7 +194,7 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
 
 
 def _set_optional(section: Document, key: str, value: Sized) -> None:
-    """Set a list, a mapping or a text that earlier releases do not know, or remove it if it is empty."""
+    """Set a list, a mapping or a text, or remove it if it is empty."""
     if value:
         section[key] = value
     else:
@@ -210,7 +210,7 @@ def _set_modes(failover: Document, settings: SourceSettings) -> None:
             failover["keepService"] = True  # applications may write through it
         return
     failover.pop("keepService", None)
-    if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
+    if settings.failover.rejoin != "manual" or "rejoin" in failover:  # Manual is the default
         failover["rejoin"] = settings.failover.rejoin.capitalize()
     _set_optional(failover, "acceptDifferences", [*settings.failover.accept_differences])
 
@@ -553,7 +553,7 @@ def _promotable(addresses: Iterable[Address], settings: SourceSettings) -> list[
 
 
 def _promotion_fields(server: Address, settings: SourceSettings) -> Document:
-    """Return a server's ``priority`` and ``manualOnly``, each only if it is set: earlier releases lack them."""
+    """Return a server's ``priority`` and ``manualOnly``, each only if it is set."""
     fields: Document = {}
     if server in settings.failover.priorities:
         fields["priority"] = settings.failover.priorities[server]

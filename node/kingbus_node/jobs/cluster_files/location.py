@@ -21,10 +21,6 @@ class Deployment(Protocol):
     def files(self) -> ClusterFiles: ...
 
     @property
-    def old_nodes(self) -> Sequence[str]:
-        """The nodes of releases that cannot reload their settings, and that accept only one value of a secret."""
-
-    @property
     def serve_addresses(self) -> Sequence[Address]:
         """Where this machine can log in to the running nodes as a replica would."""
 

@@ -38,7 +38,7 @@ from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
 
 _SPEC_DIGEST: Final = "kingbus.io/asked"  # the annotation by which the operator says which spec a pod runs
-_TIMEOUT: Final = 600.0  # pods of an earlier release restart one at a time
+_TIMEOUT: Final = 600.0  # some changes restart the pods, one at a time
 _POLL_INTERVAL: Final = 1.0
 _RELOAD_TIME: Final = 1.0  # for so long, a node goes by the users that it has read
 
@@ -105,14 +105,6 @@ class SpecRollout:
                         write_private(directory / script.name, script.read_bytes())
 
     @property
-    def old_nodes(self) -> list[str]:
-        """The cluster's name if its pods cannot reload their settings, and so report no `config`; otherwise nothing.
-
-        The pod that the command talks to stands for all: the operator gives them one image.
-        """
-        return [] if self._client.status(local=True).config else [self._name]
-
-    @property
     def serve_addresses(self) -> list[Address]:
         pods = (pod for pod in self._pods() if _is_ready(pod))
         return [Address(f"{pod['spec']['hostname']}.{pod['spec']['subdomain']}", MYSQL_PORT) for pod in pods]
@@ -140,11 +132,6 @@ class SpecRollout:
             observer.note(
                 "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
             )
-        # That field is set when a command turns failover off.
-        if "source" in changed and "keepService" in source["failover"]:
-            self._check_crd_keeps_service(source)
-        if "source" in changed and _has_preferences(source):
-            self._check_crd_keeps_preferences(source)
         if observer.dry_run:
             self._check_users()
             return ()
@@ -172,37 +159,11 @@ class SpecRollout:
             advice=f"To continue, {instruction}. Then run this command again",
         )
 
-    def _check_crd_keeps_service(self, source: Document) -> None:
-        """Refuse to turn failover off with a CRD that lacks ``keepService``, and would drop it without an error."""
-        trial = self._patch({"source": source}, "--dry-run=server")
-        if "keepService" not in trial["spec"]["source"]["failover"]:
-            raise OperationError(
-                f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
-                "longer be updated",
-                Reason.OLD_RELEASE,
-                advice="Upgrade the CRD and the operator first",
-            )
-
-    def _check_crd_keeps_preferences(self, source: Document) -> None:
-        """Refuse a CRD that would drop ``priority`` and ``manualOnly`` without an error."""
-        if not _has_preferences(self._patch({"source": source}, "--dry-run=server")["spec"]["source"]):
-            raise OperationError(
-                "the CRD is of an earlier release, which knows no priorities or manual-only candidates",
-                Reason.OLD_RELEASE,
-                advice="Upgrade the CRD and the operator first",
-            )
-
     def _check_users(self) -> None:
         """Refuse users that the API server or the nodes would not accept, before a Secret or a server is changed."""
         access = self.files.changed_access()
         # This runs before each write, so skip users that are unchanged or have been checked.
         if access not in (self._checked, self.files.cluster["spec"].get("access", {})):
-            if self.old_nodes:
-                raise OperationError(
-                    f"the pods of {self._name} are of an earlier release",
-                    Reason.OLD_RELEASE,
-                    advice="Update them first",
-                )
             self._patch({"access": access}, "--dry-run=server")
             self._checked = access
 
@@ -298,11 +259,6 @@ def _with_places(problem: Problem, files: SpecFiles) -> Problem:
 
 def _spec_digest(pod: Document) -> object:
     return pod.get("metadata", {}).get("annotations", {}).get(_SPEC_DIGEST)
-
-
-def _has_preferences(source: Document) -> bool:
-    servers = (*source["endpoints"], *source["failover"].get("candidates", ()))
-    return any(server.get("priority") or server.get("manualOnly") for server in servers)
 
 
 def _is_ready(pod: Document) -> bool:

@@ -38,7 +38,7 @@ def entry_of(user: Document, keys: Collection[str], file_of: Callable[[SecretKey
 def user_of(entry: Document, key_of: Callable[[str], SecretKey]) -> Document:
     """Return the user from which `entry_of` makes this item."""
     user = {"name": entry["user"]} | {field: entry.get(key, False) for field, key in _OPTIONS.items()}
-    if entry.get("keep_table_ids"):  # only if set, because the CRD of an earlier release refuses the field
+    if entry.get("keep_table_ids"):
         user["keepTableIds"] = True
     if "tables" in entry:
         user["tables"] = _renamed(entry["tables"], {new: old for old, new in _TABLES.items()})

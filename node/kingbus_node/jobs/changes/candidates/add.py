@@ -255,7 +255,6 @@ class _Addition:
 
     def _put_into_effect(self, prepared: PrepareResult, *, may_need_rejoin: bool) -> AddCandidateResult:
         """Give the nodes the files that list the server, and wait until the leader accepts it."""
-        # A node of an old release cannot tell whether it has the current settings, so it may be named on every run.
         restarts_left = self._deployment.apply()
         # Go on if the leader already lists the server, even if some node has yet to be restarted.
         if self._find_listed(self._await_leader()) is None and restarts_left:
@@ -284,7 +283,7 @@ class _Addition:
             )
 
     def _check_preferences(self) -> None:
-        """Refuse preferences that would have no effect, or that a node would reject."""
+        """Refuse preferences that would have no effect."""
         preferences = self._request.preferences
         is_reader = self._request.reads_only or self._server in self._files.config.source.failover.read_replicas
         if is_reader and (preferences.priority or preferences.manual_only):
@@ -293,19 +292,9 @@ class _Addition:
                 Reason.SETTINGS,
                 advice="Leave those options out",
             )
-        if not preferences.needs_new_keys:
-            return
         zones = self._files.config.placement.zones
         if preferences.zone and zones and preferences.zone not in zones:
             self._observer.note(f"Warning: {preferences.zone} is a new zone. The others are {', '.join(zones)}.")
-        clients = self._deployment.clients()
-        if earlier := [name for name, client in clients.items() if not client.status(local=True).supports_placement]:
-            raise OperationError(
-                f"the release on {', '.join(earlier)} knows no zones, priorities or manual-only candidates. Nothing "
-                "was changed",
-                Reason.SETTINGS,
-                advice="Upgrade all nodes first",
-            )
 
     def _find_account(self) -> ReplicationAccount:
         return find_account(self._files, self._request.user, self._request.password_file, self._request.node_ca)

@@ -1,7 +1,4 @@
-"""Edits a server's zone, its priority and whether it is manual-only in a cluster's configuration.
-
-An empty key is removed, because nodes of earlier releases refuse it.
-"""
+"""Edits a server's zone, its priority and whether it is manual-only in a cluster's configuration."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -18,11 +15,6 @@ class Preferences:
     zone: str | None = None
     priority: int | None = None
     manual_only: bool | None = None
-
-    @property
-    def needs_new_keys(self) -> bool:
-        """Whether these values need keys that nodes of earlier releases refuse."""
-        return bool(self.zone or self.priority or self.manual_only)
 
 
 def set_preferences(document: Document, server: Address, preferences: Preferences) -> None:

@@ -35,7 +35,7 @@ def remove_server(section: Document, server: Address, source: Address) -> None:
     if failover and failover.get("read_replicas"):
         failover["read_replicas"] = without(failover["read_replicas"], server)
         if not failover["read_replicas"]:
-            del failover["read_replicas"]  # nodes of earlier releases refuse the key
+            del failover["read_replicas"]
 
 
 def is_replica(session: DbaSession, cluster: ClusterView) -> bool:

@@ -77,7 +77,7 @@ def _refuse_unsafe(session: DbaSession, source_log: ApplySource | None, change: 
         raise OperationError(
             "the cluster has not recorded whether the source logs only rows",
             Reason.SETTINGS,
-            advice="Upgrade any node of an earlier release, and run this again once the cluster reads from the source",
+            advice="Run this again once the cluster reads from the source",
         )
 
 

@@ -15,7 +15,6 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.passwords.first_read_token import add_read_token
 from kingbus_node.jobs.changes.passwords.inventory import (
-    ADMIN_TOKEN_OWNER,
     READ_TOKEN_OWNER,
     OwnerKind,
     Secret,
@@ -61,9 +60,6 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Rotation
         obstacles = {} if request.names else {secret: secret.obstacle for secret in secrets if secret.obstacle}
         for secret, obstacle in obstacles.items():
             context.observer.note(f"Not changing {secret}, because {obstacle}.")
-        # With failover, HAProxy may ask the nodes where to route, and with older nodes it needs the token for that.
-        if files.config.source.failover.mode != "off" and any(ADMIN_TOKEN_OWNER in one.owners for one in wanted):
-            nodes.warn_of_checks_with_token()
         given = None
         if request.password_file is not None:
             given = _read_given(request.password_file, wanted)

@@ -20,14 +20,6 @@ def add_read_token(nodes: RunningNodes, observer: Observer, chosen_token: bytes 
             Reason.CONFIGURATION,
             advice="Set admin.token_file first",
         )
-    # `old_nodes` cannot reload their settings. A newer node that still lacks the read-only token needs no check here:
-    # it refuses the setting when its host checks the files, before anything is stored.
-    if earlier := nodes.old_nodes:
-        raise OperationError(
-            f"the release on {', '.join(earlier)} has no read-only token. Nothing was changed",
-            Reason.OLD_RELEASE,
-            advice="Upgrade the nodes first",
-        )
     observer.step("Give the nodes a read-only token")
     path = admin.read_token_file
     if path is None:

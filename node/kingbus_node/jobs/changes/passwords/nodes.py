@@ -45,7 +45,6 @@ class RunningNodes:
         self._observer = observer
         self._force = force
         self.files = deployment.files
-        self.old_nodes = deployment.old_nodes
         self.missed: set[str] = set()
         """The hosts that `force` has gone on without."""
 
@@ -102,27 +101,6 @@ class RunningNodes:
         """Raise AdminError unless each node accepts the token in the file."""
         for client in self._deployment.clients().values():
             client.at(client.url, self.files.shown(file)).status(local=True)
-
-    def refuse_token(self, file: Path) -> bool:
-        """Return whether a node refuses the token in the file."""
-        try:
-            self.check_token(file)
-        except RefusedError as error:
-            if error.status != HTTPStatus.UNAUTHORIZED:
-                raise
-            return True
-        return False
-
-    def warn_of_checks_with_token(self) -> None:
-        """Warn of each node whose release would refuse HAProxy's checks once the admin token has changed."""
-        for name, client in self._deployment.clients().items():
-            with contextlib.suppress(AdminError):
-                # The release that added routing is also the first whose checks for HAProxy need no token.
-                if not client.can_route():
-                    self._observer.note(
-                        f"Warning: {name} is of a release that needs the admin token for HAProxy's checks. If you use "
-                        "HAProxy, give it the new token at once, or it shuts applications out."
-                    )
 
     def _client(self) -> AdminClient:
         """Return a client of a node that is in contact with the cluster, with the token that is current now."""

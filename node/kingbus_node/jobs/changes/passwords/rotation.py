@@ -29,7 +29,7 @@ from kingbus_node.dbserver.managed.lost_accounts import RESTORE_ACCOUNTS
 from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
 from kingbus_node.jobs.changes.passwords.channels import ClusterChannels
-from kingbus_node.jobs.changes.passwords.inventory import READ_TOKEN_OWNER, OwnerKind, Secret
+from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret
 from kingbus_node.jobs.changes.passwords.nodes import KnownReaders, RunningNodes, describe_readers
 from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
 from kingbus_node.jobs.changes.prepare.accounts import cluster_host, generate_password
@@ -186,13 +186,12 @@ class Rotation:
         return SecretChange(secret, ChangePhase.ACCEPTING, old, new)
 
     def _check(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> None:
-        """Check that the accounts can be changed. Unless forced, refuse a server or node that takes one password."""
+        """Check that the accounts can be changed. Unless forced, refuse a server that takes one password."""
         for account in self._accounts(changes, servers):
             account.check()
         for change in changes:
-            single = list(self._nodes.old_nodes) if change.secret.is_checked_by_nodes else []
-            for account in self._accounts([change], servers):
-                single += [str(server.address) for server in account.with_one_password()]
+            accounts = self._accounts([change], servers)
+            single = [str(server.address) for account in accounts for server in account.with_one_password()]
             if not single:
                 continue
             problem = (
@@ -220,22 +219,19 @@ class Rotation:
                     raise
 
     def _nodes_accept(self, changes: Sequence[SecretChange]) -> None:
-        """Make the nodes accept the old and the new secrets. Prove the new ones, unless a node is too old for that."""
+        """Make the nodes accept the old and the new secrets, and prove the new ones."""
         checked_by_nodes = [change for change in changes if change.secret.is_checked_by_nodes]
         if checked_by_nodes:
             self._observer.step("Let the nodes accept the old and the new secrets")
             self._nodes.apply()
-        if not (self._observer.dry_run or self._nodes.old_nodes):
+        if not self._observer.dry_run:
             for change in checked_by_nodes:
                 self._prove_on_nodes(change)
         self.progress.advance(changes, ChangePhase.SWITCHING)
 
     def _prove_on_nodes(self, change: SecretChange) -> None:
         """Try the new token, or log in to each node with the new password. An unreachable node is only noted."""
-        # The operator also gives a read-only token to pods of earlier releases, which ignore it.
-        if READ_TOKEN_OWNER in change.secret.owners and self._nodes.refuse_token(change.secret.files[0]):
-            self._observer.note("Warning: the nodes accept no read-only token. They may need an upgrade.")
-        elif change.secret.names(OwnerKind.ADMIN):
+        if change.secret.names(OwnerKind.ADMIN):
             self._nodes.check_token(companions(change.secret.files[0]).new)
         for user in change.secret.names(OwnerKind.USER):
             for node in self._nodes.view().nodes:

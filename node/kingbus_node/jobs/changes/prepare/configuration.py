@@ -49,13 +49,11 @@ class _FailoverEdit:
 
     :ivar server_lists: the new values of ``candidates`` and ``read_replicas``, as far as they change
     :ivar rejoin: the new value of ``rejoin``, or None to keep it
-    :ivar knows_rejoin: every node accepts that key
     """
 
     mode: str
     server_lists: Mapping[str, Sequence[str]]
     rejoin: str | None
-    knows_rejoin: bool
 
     def apply(self, source: Document) -> None:
         """Change the section ``source`` of one configuration."""
@@ -66,9 +64,7 @@ class _FailoverEdit:
         failover["mode"] = self.mode
         for key, servers in self.server_lists.items():
             failover[key] = list(servers)
-        if self.rejoin == "manual" and not self.knows_rejoin:
-            failover.pop("rejoin", None)  # manual is the default, and an older node would reject the key
-        elif self.rejoin:
+        if self.rejoin:
             failover["rejoin"] = self.rejoin
 
 
@@ -101,13 +97,12 @@ def servers_to_prepare(files: ClusterFiles, request: PrepareRequest) -> list[Add
 
 
 def plan_configuration(
-    files: ClusterFiles, request: PrepareRequest, server: ServerPlan, taken: Collection[int], *, knows_rejoin: bool
+    files: ClusterFiles, request: PrepareRequest, server: ServerPlan, taken: Collection[int]
 ) -> bool:
     """Create or extend the configuration for the source `server`. Return whether that turns failover on for a cluster
     that is not installed yet.
 
-    `taken` are the server ids that are in use. `knows_rejoin`: no node is of a release that would reject
-    ``source.failover.rejoin``.
+    `taken` are the server ids that are in use.
     """
     if files.exists:
         # The cluster is installed if ``setup`` has written files for hosts, or if its account reads the binlog now.
@@ -123,7 +118,7 @@ def plan_configuration(
             Reason.CONFIGURATION,
             advice="Name one of these as the source, correct source.endpoints, or choose another directory with --to",
         )
-    failover = _plan_failover(settings, request, server, knows_rejoin=knows_rejoin, has_nodes=has_nodes)
+    failover = _plan_failover(settings, request, server, has_nodes=has_nodes)
     accepted = settings.failover.accept_differences
     if request.accepted_differences and not has_failover(files, request):
         raise OperationError(
@@ -166,7 +161,7 @@ def _new_configuration(request: PrepareRequest, server: ServerPlan, taken: Colle
 
 
 def _plan_failover(
-    settings: SourceSettings, request: PrepareRequest, source: ServerPlan, *, knows_rejoin: bool, has_nodes: bool
+    settings: SourceSettings, request: PrepareRequest, source: ServerPlan, *, has_nodes: bool
 ) -> _FailoverEdit | None:
     """Return the edit of the failover `settings` that the request asks for, or None if it asks for none."""
     failover = settings.failover
@@ -180,11 +175,11 @@ def _plan_failover(
     server_lists = _server_lists(failover, added, reads_only=request.reads_only)
     if turns_on:
         rejoin = request.rejoin
-        if rejoin is None and knows_rejoin and "rejoin" not in failover.model_fields_set:
+        if rejoin is None and "rejoin" not in failover.model_fields_set:
             rejoin = _default_rejoin(request, source, has_nodes=has_nodes)
-        return _FirstFailoverEdit(request.mode or "manual", server_lists, rejoin, knows_rejoin)
+        return _FirstFailoverEdit(request.mode or "manual", server_lists, rejoin)
     if request.mode or added or request.rejoin:
-        return _FailoverEdit(request.mode or failover.mode, server_lists, request.rejoin, knows_rejoin)
+        return _FailoverEdit(request.mode or failover.mode, server_lists, request.rejoin)
     return None
 
 

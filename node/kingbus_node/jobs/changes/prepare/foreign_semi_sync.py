@@ -55,8 +55,8 @@ def refuse_takeover(source: ServerPlan, candidates: Sequence[ServerPlan], reader
         return
     readers = source.readers()
     others = [user for user in readers if user != reader]
-    # The source only counts its semi-sync connections, and that of a cluster of an earlier release looks like any
-    # other. So there are three signs of a semi-sync replica, which the last condition combines.
+    # The source only counts its semi-sync connections. So there are three signs of a semi-sync replica, which the last
+    # condition combines.
     replicas = [one for one in candidates if one.replicates_from(source)]
     asynchronous = [one for one in replicas if one.channels[0].connected and not _acknowledges(one)]
     cluster_dumps = len(readers) - len(others)

@@ -47,8 +47,7 @@ class OwnSourcePreparation(Preparation):
         files = self._files
         is_new = not files.exists
         listed = () if is_new else files.config.source.servers
-        # Nodes that cannot be asked may be of any release.
-        reader, admin = self._plan_files(knows_rejoin=not (files.hosts or self._is_running), listed=listed)
+        reader, admin = self._plan_files(listed)
         self._plan_semi_sync(reader, admin, is_new=is_new)
         return self._finished(self._without_failover(reader) if admin is None else self._with_failover(reader, admin))
 

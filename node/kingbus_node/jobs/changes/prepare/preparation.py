@@ -50,7 +50,6 @@ from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import exists
 from kingbus_node.util.problems import Message, Text
-from kingbus_node.util.suggestions import mention
 
 _DEFAULT_SERVER_ID: Final = 1
 _START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
@@ -211,21 +210,14 @@ class Preparation(ABC):
             self._is_running = self._files.exists
             self._taken |= set(cluster.view.replicas.values())
 
-    def _plan_files(self, *, knows_rejoin: bool, listed: Sequence[Address]) -> tuple[NodeAccount, NodeAccount | None]:
+    def _plan_files(self, listed: Sequence[Address]) -> tuple[NodeAccount, NodeAccount | None]:
         """Plan the configuration, and refuse unsuitable servers. Return the reader's account, and with failover the
-        admin account. `knows_rejoin` counts if the nodes cannot be asked. `listed`: the servers that they know.
+        admin account. `listed`: the servers that the nodes know.
         """
         request = self._request
         files = self._files
         is_new = not files.exists
-        had_failover = not is_new and files.config.source.failover.mode != "off"
-        if self._cluster is not None:
-            knows_rejoin = self._cluster.knows_rejoin
-        self._starts_with_failover = configuration.plan_configuration(
-            files, request, self._first, self._taken, knows_rejoin=knows_rejoin
-        )
-        if not knows_rejoin:
-            self._warn_of_earlier_nodes(had_failover=had_failover)
+        self._starts_with_failover = configuration.plan_configuration(files, request, self._first, self._taken)
         configuration.plan_tls(files, [server.session for server in self._servers], is_new=is_new)
         configuration.add_first_user(files)
         plan_encryption(files, self._first.session, is_new=is_new, has_encrypted_volumes=request.encrypted_volumes)
@@ -329,25 +321,6 @@ class Preparation(ABC):
         view = self._cluster.view
         names = [channel.source.name for channel in server.channels]
         return names == [view.name_for(server.dialect)] and server.identity.server_id in view.replicas.values()
-
-    def _warn_of_earlier_nodes(self, *, had_failover: bool) -> None:
-        """Warn that the nodes may not know ``source.failover.rejoin``: if the user asks for it, or failover starts
-        without it.
-        """
-        failover = self._files.config.source.failover
-        if self._request.rejoin not in (None, "manual"):
-            self._observer.note_once(
-                "Warning: nodes of earlier releases reject source.failover.rejoin. Upgrade them first."
-            )
-        elif not had_failover and failover.mode != "off" and failover.rejoin == "manual" and not self._request.rejoin:
-            self._observer.note_once(
-                Message(
-                    "A former source will not rejoin by itself, because a node may be of an earlier release. If none "
-                    "is, run ",
-                    mention("source prepare"),
-                    " with --rejoin clean.",
-                )
-            )
 
     def _gtid_change(self) -> GtidChange | None:
         if not self._first.dialect.has_gtid_mode:  # MariaDB always has GTIDs, so this change does nothing

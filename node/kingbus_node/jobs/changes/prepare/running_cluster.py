@@ -13,12 +13,10 @@ class RunningCluster:
     view: ClusterView
     readers: Sequence[Replica]  # also those that have disconnected
     silent: Sequence[str]  # the nodes that did not respond, whose readers are missing
-    knows_rejoin: bool  # every node accepts source.failover.rejoin
 
 
 def read_running_cluster(client: AdminClient) -> RunningCluster:
     """Raise OperationError or AdminError if the cluster cannot be asked."""
     view = read_cluster(client)
-    serving = client.serving()
     status = client.status(disconnected=True)
-    return RunningCluster(view, status.replicas, status.silent, serving.knows_rejoin)
+    return RunningCluster(view, status.replicas, status.silent)

@@ -38,7 +38,7 @@ class StandbyPreparation(Preparation):
 
     def run(self) -> PrepareResult:
         files = self._files
-        reader, admin = self._plan_files(knows_rejoin=True, listed=() if self._is_new else files.config.source.servers)
+        reader, admin = self._plan_files(listed=() if self._is_new else files.config.source.servers)
         assert admin is not None  # a standby has failover
         if (external := self._external) is not None:
             external.plan_section(files)

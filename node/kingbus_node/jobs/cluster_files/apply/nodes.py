@@ -38,8 +38,6 @@ class DirectoryNode:
     delivery: Delivery | None = None
     status: Status | None = None
     """Its own status, or None if it has not responded."""
-    is_old: bool = False
-    """Whether it is of a release that cannot reload its configuration."""
     reads: Path | None = None
     """The configuration file that it reads, or None if it has not said."""
     waiting: Sequence[str] = ()
@@ -94,14 +92,12 @@ class DirectoryNode:
             self.status = self.ask_status()
 
     def reload(self) -> None:
-        """Make the node read its files, if its release can. Raises AdminError."""
+        """Make the node read its files. Raises AdminError."""
         self.status = self.ask_status()
-        if not self.is_old:
-            self._note(self.client().reload_config())
+        self._note(self.client().reload_config())
 
     def _note(self, config: ConfigStatus | None) -> None:
-        """Record what the node has reported about its configuration. An old release reports nothing."""
-        self.is_old = config is None
+        """Record what the node has reported about its configuration."""
         self.waiting = () if config is None else config.needs_restart
         self.reads = None if config is None else Path(config.path)
 
@@ -138,17 +134,6 @@ def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[Direct
                 Reason.CONFIGURATION,
                 advice="Name the cluster's directory with --to, or change the nodes' files yourself",
             )
-        # A node of an old release responds, but does not say which file it reads. It must at least be on this machine,
-        # and have this directory's source or none yet.
-        if node.reads is None and node.status is not None:
-            source = node.status.source.endpoint
-            is_here = Address(urlsplit(node.urls[0]).hostname or "", 0).is_loopback
-            if not is_here or source not in (None, *map(str, files.config.source.servers)):
-                raise OperationError(
-                    f"{node.name} does not seem to read {node.configuration}, and {files.directory} has no hosts",
-                    Reason.CONFIGURATION,
-                    advice="Name the cluster's directory with --to, or upgrade the node",
-                )
     return nodes
 
 
@@ -215,7 +200,7 @@ def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released
 def check_source_stays_listed(nodes: Sequence[DirectoryNode]) -> None:
     """Raise OperationError if the files keep failover on, but leave out the current source, as after a typing error."""
     leader = _leader_status(nodes)
-    # A leader of an old release reports no `config`, and without executed GTIDs the cluster has stored nothing yet.
+    # Without executed GTIDs, the cluster has stored nothing yet.
     if leader is None or leader.failover == "off" or leader.config is None or not leader.gtid.executed:
         return
     # The cluster was bootstrapped from an archive, and has no source yet.

@@ -42,7 +42,6 @@ from kingbus_node.util.waiting import polling
 
 _RELOAD_TIMEOUT: Final = 30.0  # the admin API takes a new certificate within five seconds
 _RELOAD_INTERVAL: Final = 0.2
-_OLD_NODE_DELAY: Final = 2.0  # a node that cannot be told to reload checks its users and passwords once a second
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,11 +126,6 @@ class Rollout:
         return {node.name: node.client() for node in self.nodes if node.status is not None}
 
     @property
-    def old_nodes(self) -> list[str]:
-        """The names of the nodes whose release cannot reload its configuration."""
-        return [node.name for node in self.nodes if node.is_old]
-
-    @property
     def serve_addresses(self) -> list[Address]:
         return [node.serve_address for node in self.nodes if node.status is not None]
 
@@ -186,8 +180,8 @@ class Rollout:
         files = self.files
         if node.reads_directory:
             return None
-        # A node does not say which file it reads if it is down or of an old release. If its data is in this directory,
-        # it has been tried from here, and only --start installs it on its host.
+        # A node that is down does not say which file it reads. If its data is in this directory, it has been tried from
+        # here, and only --start installs it on its host.
         if node.reads is None and not self._options.start and is_dir(node.configuration.parent / layout.TRIAL_DATA):
             return None
         is_local = len(files.hosts) == 1 and is_this_machine(node.host)
@@ -206,17 +200,10 @@ class Rollout:
                     advice=Message("First run ", suggest("config apply"), ", or undo that change"),
                 )
         self._stage(changed, discard=True)
+        self._check_here()
         for host, delivery in changed:
             names = [*delivery.difference.send, *delivery.difference.remove]
             self._observer.note(f"{host} also gets an earlier change of {_describe(delivery, names)}.")
-        # A node of an old release cannot reload, so even a routine command restarts it.
-        for node in (node for node in self.nodes if node.is_old and node.delivery is not None):
-            if self._is_running(node) and (reason := _restart_reason(node, is_preview=True)):
-                self._observer.note(f"{node.label} will restart {reason}.")
-
-    def _may_restart(self, node: DirectoryNode) -> bool:
-        """Return whether a restart is this command's work. Routine commands change only what nodes can reload."""
-        return self._options.edited or node.is_old
 
     def _deliveries(self) -> Iterator[tuple[str, Delivery]]:
         """Yield each host that has been reached so far, and its delivery."""
@@ -270,7 +257,7 @@ class Rollout:
             return []
         self._store()
         self._commit(changed)
-        reasons = self._reload(has_changed=bool(changed))
+        reasons = self._reload()
         self._start()
         # A node without a delivery runs from the cluster's directory, and only the user can restart it.
         restartable = {node.name for node in self.nodes if node.delivery is not None}
@@ -336,7 +323,7 @@ class Rollout:
             self._observer.step(_summary(host, delivery))
         for node in self.nodes:
             reason = _restart_reason(node, is_preview=True)
-            if reason and self._is_running(node) and self._may_restart(node):
+            if reason and self._is_running(node) and self._options.edited:
                 self._observer.step(f"Restart {node.label} {reason}")
             elif node.delivery is None and self._is_running(node) and self._options.edited:
                 self._observer.note(f"Only a real run tells whether you must restart {node.label}.")
@@ -388,14 +375,14 @@ class Rollout:
         if self._options.start:
             in_parallel(Delivery.start, stopped.values())
 
-    def _reload(self, *, has_changed: bool) -> dict[str, str]:
+    def _reload(self) -> dict[str, str]:
         """Make the running nodes reload, and return the reason of each that must restart, by name."""
         reasons = {}
         running = [node for node in self.nodes if self._is_running(node)]
         for node, error in zip(running, in_parallel(self._try_reload, running), strict=True):
             if error is not None:
                 # The node may not respond because its new settings move the admin API, which takes a restart.
-                if node.delivery is not None and node.delivery.record.new_settings and self._may_restart(node):
+                if node.delivery is not None and node.delivery.record.new_settings and self._options.edited:
                     reasons[node.name] = "for its new settings"
                 else:
                     self.unreached[node.label] = Message(
@@ -404,7 +391,7 @@ class Rollout:
             elif reason := _restart_reason(node):
                 # `apply` asks the user to restart a node that runs from the directory. A routine command leaves any
                 # other restart that an earlier edit needs to ``config apply``.
-                if node.delivery is None or self._may_restart(node):
+                if node.delivery is None or self._options.edited:
                     reasons[node.name] = reason
                 else:
                     self._observer.note_once(
@@ -412,9 +399,6 @@ class Rollout:
                     )
             elif node.delivery is not None:
                 node.delivery.note_started()  # it has everything in effect, so no restart is due any more
-        # An old node must notice its new files by itself. `has_changed`: this run has delivered some.
-        if any(node.is_old and (has_changed or node.delivery is None) for node in self.nodes):
-            self._observer.check_interrupt(_OLD_NODE_DELAY)
         return reasons
 
     def _try_reload(self, node: DirectoryNode) -> AdminError | None:
@@ -460,9 +444,7 @@ def _restart_reason(node: DirectoryNode, *, is_preview: bool = False) -> str:
     if keys:
         return f"for {', '.join(dict.fromkeys(keys))}"
     if delivery is None:  # it runs from the cluster's directory, so no record tells what has changed since its start
-        return "if its settings have changed, because its release cannot reload them" if node.is_old else ""
-    if node.is_old and (delivery.record.new_settings or CONFIGURATION in unsent):
-        return "for its new settings, which its release cannot reload"
+        return ""
     if delivery.record.new_unit or layout.UNIT in unsent:
         return "for its new systemd unit"
     return ""

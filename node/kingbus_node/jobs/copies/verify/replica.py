@@ -179,7 +179,7 @@ class _ReplicaCheck:
 
     def _find_filter(self, session: DbaSession, cluster: ClusterView) -> TableFilter | None:
         """Return the filter of the user as which a server replicates from the cluster."""
-        filters = {one.user: one for one in self._client.serving().filters}  # an earlier release reports none
+        filters = {one.user: one for one in self._client.serving().filters}
         for user in channel_users(session, cluster.name_for(session.dialect)):
             if user in filters:
                 return TableFilter(tuple(filters[user].include), tuple(filters[user].exclude))

@@ -241,7 +241,7 @@ def _why_unconfirmed(context: JobContext, restore: Restore, until: float) -> Tex
         return "the cluster has no leader that reports an archive"
     if archive.source_relays or restore.ends_relayed:
         return "it gets its transactions from another server, and may lag"
-    if archive.confirmed is None or archive.confirmed < until:  # a leader of an earlier release confirms nothing
+    if archive.confirmed is None or archive.confirmed < until:
         return "the cluster has not confirmed that it was quiet until then"
     if restore.archive_end < archive.confirmed_index:
         return "the cluster has uploaded more than this command has found"
