@@ -2,8 +2,7 @@
 
 - The navigation is the index page: each of its sections is a group, with the pages that it links to. Words after
   a link there are further search terms for that page.
-- Forwarding pages and decision records are outside the navigation and the search. The records' list is in the
-  navigation.
+- Decision records are outside the navigation and the search. Their list is in the navigation.
 - A link that leaves docs/ leads to a page that shows that file, so that the site needs no network.
 - Headings keep the anchors that they have in the repository, which alerts and messages name.
 """
@@ -21,7 +20,6 @@ logger = logging.getLogger(__name__)
 
 _SCHEME = "repository:"
 _LINK = re.compile(r"\]\((?P<path>[^)#:\s]+)(?:#[^)\s]*)?\)")
-_UNSEARCHED = re.compile(r"decisions/.*|[^/]+")  # forwarding pages lie beside the index
 _LANGUAGES = {".py": "python", ".yaml": "yaml", ".md": "markdown"}
 _linked_files: set[str] = set()
 
@@ -51,7 +49,7 @@ def _read_source(app: Sphinx, name: str, source: list[str]) -> None:
     text = _LINK.sub(redirect, source[0])
     if name == "index":
         text = text.replace("\n## ", _navigation(source[0]) + "\n## ", 1)
-    elif _UNSEARCHED.fullmatch(name):
+    elif name.startswith("decisions/"):
         text = f"---\norphan: true\nnosearch: true\n---\n{text}"
     elif terms := re.search(rf"\({re.escape(name)}\.md\): (.+)", (app.srcdir / "index.md").read_text()):
         keywords = ", ".join(re.findall(r"\w+", terms[1]))

@@ -22,7 +22,7 @@ def test_prose_lines_have_at_most_120_characters(page: Path) -> None:
 
 def test_index_lists_every_page_once() -> None:
     listed = re.findall(r"^- \[.*?\]\((.*?)\)", (DOCS / "index.md").read_text(), re.M)
-    pages = {str(page.relative_to(DOCS)) for page in MANUAL if page.parent != DOCS}
+    pages = {str(page.relative_to(DOCS)) for page in MANUAL if page != DOCS / "index.md"}
     assert sorted(listed) == sorted([*pages, "decisions/README.md"])
     parts = {page.partition("/")[0] for page in pages}
     assert parts == {"tutorials", "tasks", "explanations", "reference", "contributing"}
