@@ -11,7 +11,7 @@ from support.paths import ROOT
 
 DOCS = ROOT / "docs"
 MANUAL = [page for page in DOCS.rglob("*.md") if page.parent.name != "decisions"]
-GUIDES = [page for page in markdown.pages() if DOCS not in page.parents and page.name != "CHANGELOG.md"]
+GUIDES = [page for page in markdown.pages() if DOCS not in page.parents]
 
 
 @pytest.mark.parametrize("page", sorted(MANUAL + GUIDES), ids=markdown.name)
