@@ -44,6 +44,9 @@ def test_markers_reach_only_the_readers_and_roles_that_were_given_them(database:
     found = {user: [marker in binlog_for(database, user) for marker in (ROW, HASH)] for user in ("repl", "cdc", "few")}
     assert found == {"repl": [True, True], "cdc": [True, False], "few": [False, False]}
 
+    search = "kubectl kingbus binlogs search --from-archive --table my_shop.cards --rows --time 1h 2>&1"
+    assert ROW in (found := database.shell.run(search))
+    assert "Job" not in found
     undo_log = undo_with_a_conflict(database)
     passwords = secret_values(database)
     assert len(passwords) >= 6

@@ -19,9 +19,6 @@ def pages() -> list[Path]:
     return [path for path in files() if path.suffix == ".md"]
 
 
-def forwarding_pages() -> list[Path]:
-    """Return the pages that only keep the links of earlier releases working."""
-    return sorted(page for page in ROOT.glob("docs/*.md") if page.name != "index.md")
 
 
 def name(path: Path) -> str:

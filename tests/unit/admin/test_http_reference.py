@@ -49,8 +49,8 @@ reference is available as OpenAPI at `/openapi.json`.
 - **Messages** are strings, with each suggested command between backticks. Kingbus's own programs ask for
   `application/vnd.kingbus.typed+json`, which has those commands as lists of words. That format is internal.
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.
-- **Former names** of paths, parameters and request fields still work, and OpenAPI lists them as deprecated. The
-  command line sends them, so that it works with a node of any release.
+- **Former names** of paths, parameters and request fields still work, because the commands of 0.6.0 send them. OpenAPI
+  lists them as deprecated.
 
 | request | purpose | handled by | token |
 |---|---|---|---|

@@ -86,7 +86,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "backup list": Needs(archive=True),
     "backup prune": Needs(archive=True, job=True),
     "backup verify": Needs(archive=True, job=True, client=True),
-    "binlogs search --from-archive": Needs(archive=True, job=True),
+    "binlogs search --from-archive": Needs(archive=True),  # the role view could read the rows in a Job's log
     "binlogs search --column": Needs(),
     "binlogs undo": Needs(undoes=True, as_administrator=True),
     "candidates add": Needs(spec=True, node=True, fills=True),
