@@ -134,7 +134,9 @@ def test_dump_reads_every_variable(flavor: Flavor, tmp_path: Path, monkeypatch: 
 
 
 def test_manual_lists_every_variable() -> None:
-    section = (ROOT / "docs/reference/replicas.md").read_text().partition("## Binlog stream options")[2].partition("\n## ")[0]
+    section = (
+        (ROOT / "docs/reference/replicas.md").read_text().partition("## Binlog stream options")[2].partition("\n## ")[0]
+    )
     assert set(re.findall(r"`(@\w+|skip_replication)`", section)) == MYSQL | MARIADB
 
 

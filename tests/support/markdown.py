@@ -19,8 +19,6 @@ def pages() -> list[Path]:
     return [path for path in files() if path.suffix == ".md"]
 
 
-
-
 def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 

@@ -5,7 +5,7 @@
 `query_handlers`     the HTTP handlers that need no leader
 `commands`           the commands, which any node accepts and the leader runs
 `bodies`             the request bodies; `content_encoding` decompresses them once the request is authorized
-`descriptions`       the schema names, and the descriptions of the response fields
+`schemas`            the JSON schemas, under their published names
 `auth`               checks the admin token and the read-only token
 `request_audit`      writes the audit lines of HTTP requests
 `status`             builds the views of members, replicas and binlogs
@@ -28,7 +28,7 @@ To add a problem to the status:
    node: those of several nodes are merged if their summary and cause are the same. Build a command in its advice with
    ``suggest``. Call a new check from ``_problems``, whose order decides which problem becomes the summary.
 3. Only if the status lacks the fact that you need: add a field with a default to `api.cluster` or a type that it uses,
-   fill it in `backend`, and describe it in `descriptions`.
+   describe it in a docstring below it, and fill it in `backend`.
 4. Add a case to ``tests/unit/admin/test_health.py``, and a line to ``CHANGELOG.md``.
 5. Run ``make docs``, which lists the code in ``docs/reference/http.md``. After step 3, it also rewrites the recorded
    status in ``tests/unit/cli/outputs/``.

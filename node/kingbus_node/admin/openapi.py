@@ -10,7 +10,6 @@ from aiohttp import web
 
 from kingbus_node import __version__
 from kingbus_node.admin.auth import Access
-from kingbus_node.util.adapters import adapter
 
 HandledBy = Literal["any", "leader", "all"]
 
@@ -108,12 +107,9 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
 
 @functools.cache
 def _generate_schema(kind: type) -> Mapping[str, object]:
-    from kingbus_node.admin.descriptions import SchemaGenerator, describe
+    from kingbus_node.admin.schemas import json_schema
 
-    schema = adapter(kind).json_schema(ref_template=REFERENCE, schema_generator=SchemaGenerator)
-    for part in (schema, *schema.get("$defs", {}).values()):
-        describe(part)
-    return schema
+    return json_schema(kind, REFERENCE)
 
 
 def _schema(given: type | Mapping[str, object] | None) -> Mapping[str, object] | None:

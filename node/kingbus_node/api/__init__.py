@@ -1,9 +1,9 @@
-"""The admin API's response types, and its client. `admin` is the server, and `admin.descriptions` explains the fields.
+"""The admin API's response types, and its client. `admin` is the server. The docstrings here go into the manual.
 
 The field names are a public interface: add fields, but rename none. A new field needs a default, which the client uses
-for nodes of older releases. A newer node may send a state or a role that is not listed here, so a table that is indexed
-by one needs a fallback. Sizes and positions are in bytes, durations in seconds, and times in Unix seconds. ``None``
-means "unknown" or "not applicable", never zero. This package imports no library, because every command loads it.
+for the last release. A newer node may send a state or a role that is not listed here, so a table that is indexed by one
+needs a fallback. Sizes and positions are in bytes, durations in seconds, and times in Unix seconds. ``None`` means
+"unknown" or "not applicable", never zero. This package imports no library, because every command loads it.
 
 `client`         the routes as typed methods, over the HTTP requests of `connection`
 `cluster`        the types for status, health and members

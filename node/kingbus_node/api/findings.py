@@ -37,12 +37,19 @@ class Finding:
     """One problem that affects the cluster's health."""
 
     summary: Text
+    """What is wrong, in a few words."""
     reason: Text = ""
+    """The cause or the details; empty if there are none, or if another finding has them."""
     advice: Text = ""
+    """What to do; empty if there is no advice, or if an earlier finding has it."""
     nodes: Sequence[str] = ()
+    """The affected nodes; empty if the problem concerns the source or the whole cluster."""
     code: str = ""
+    """The kind of problem: one of the problem codes."""
     parts: ProblemParts | None = None
+    """The summary, reason and advice in parts; null if they are plain text."""
     quotes: Sequence[str] = ()
+    """Further texts that it stands for, such as one of `protected.reasons`, which a client need not show again."""
 
     @classmethod
     def of(cls, problem: StatusProblem) -> Finding:

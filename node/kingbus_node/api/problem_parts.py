@@ -1,6 +1,6 @@
 """The form in which a `Problem` travels in JSON, so that the receiver can spell its commands for its own user.
 
-It always accompanies the problem's text, which is all that older releases send and read.
+It always accompanies the problem's text, which other clients read.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,9 @@ class MessagePart:
     """A piece of a message: either text or a command."""
 
     text: str = ""
+    """The text; empty for a command. It may quote another field of the status, with commands in backticks."""
     command: Sequence[str] | None = None
+    """The words of a suggested command after `kingbus`, unquoted; null for text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,10 +26,15 @@ class ProblemParts:
     """A problem, with its commands as lists of words."""
 
     code: str
+    """The kind of problem. The codes of causes and of `reason_parts` may change between releases."""
     summary: Sequence[MessagePart]
+    """What is wrong."""
     reason: Sequence[MessagePart] = ()
+    """Why, unless `cause` says so."""
     cause: ProblemParts | None = None
+    """The problem that has led to this one; null if there is none."""
     advice: Sequence[MessagePart] = ()
+    """What to do."""
 
     @classmethod
     def of(cls, problem: Problem) -> ProblemParts:

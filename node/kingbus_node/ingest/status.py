@@ -1,4 +1,4 @@
-"""The status and settings of the source, as the admin API reports them. `admin.descriptions` describes each field."""
+"""The status and settings of the source, as the admin API reports them."""
 
 import time
 

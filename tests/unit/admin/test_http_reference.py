@@ -12,7 +12,6 @@ from support.paths import ROOT
 from unit.admin.fakes import FakeCommands, FakeNode
 
 from kingbus_node.admin.auth import Access
-from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
 from kingbus_node.admin.server import AdminServer
@@ -220,7 +219,5 @@ def test_every_json_field_has_its_own_description():
     server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeCommands(), Metrics("1"))
     schemas = list(objects(document(server.routes(), secured=True)))
     found = {(schema.get("title"), name): one for schema in schemas for name, one in schema["properties"].items()}
-    assert [key for key, one in found.items() if not one.get("description")] == [], "see admin/descriptions.py"
-    assert {(title, name) for title, names in FIELDS.items() for name in names} - set(found) == set()
-    assert set(SCHEMAS) <= set(FIELDS)
+    assert [key for key, one in found.items() if not one.get("description")] == [], "give the field a docstring"
     assert {"Founded", "Mended", "Losing", "Moment", "Archived", "Promoted", "Copying"} <= {title for title, _ in found}

@@ -40,10 +40,9 @@ def test_each_transaction_of_an_undo_is_a_word():
     assert parse(["binlogs", "undo", "0-1-8", "--yes", "b.01:4"]).words()[2:] == ["0-1-8", "b.01:4", "--yes"]
 
 
-def test_search_of_the_archive_is_a_job_that_logs_in_only_for_columns():
-    words = ["binlogs", "search", "--column=price", "--from-archive"]
-    assert (find_row(words).job, find_row(words[:3]).job) == (True, False)
-    assert (parse(words).logs_in, parse([*words[:2], words[3]]).logs_in) == (True, False)
+def test_search_of_the_archive_is_no_job_because_its_log_would_have_rows():
+    needs = find_row(["binlogs", "search", "--column=price", "--from-archive"])
+    assert (needs.archive, needs.job) == (True, False)
 
 
 def test_age_becomes_a_time_with_a_zone():

@@ -383,8 +383,7 @@ def test_command_that_would_not_run_is_found(code, is_plugin, is_accepted):
 # No command is written as text
 
 NOT_MESSAGES = (
-    "kingbus_node/admin/descriptions.py",  # descriptions of schemas and metrics, and help texts
-    "kingbus_node/admin/metrics.py",
+    "kingbus_node/admin/metrics.py",  # descriptions of metrics, and help texts
     "kingbus_node/cli/examples.py",
     "kingbus_node/jobs/cluster_files/setup/scripts.py",  # the text of generated scripts, CRDs and containers
     "kingbus_node/jobs/recovery/restore/script_checks.py",

@@ -47,8 +47,8 @@ class Command(NamedTuple):
 
     @property
     def logs_in(self) -> bool:
-        """Whether it needs the DBA's login. A search does only for the names of columns."""
-        return "defaults_file" in self.parameters and (self.path != ["binlogs", "search"] or "columns" in self.values)
+        """Whether it needs the DBA's login."""
+        return "defaults_file" in self.parameters
 
     def words(self) -> list[str]:
         """Spell the command, always in the same way."""
