@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Self
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.util.listing import list_some
 
 
@@ -150,13 +151,6 @@ class Fingerprint:
         return RowSum.total([chunk.sum for chunk in self.chunks])
 
 
-class Gap(NamedTuple):
-    """A part of a snapshot that its dump lacks, although a copy has the right fingerprints without it."""
-
-    text: str  # a clause for the user
-    name: ObjectName | None = None  # the object that it affects; None if that may be any
-
-
 @dataclass(frozen=True, slots=True)
 class Fingerprints:
     """The objects of one snapshot, on a server of this `dialect`."""
@@ -170,8 +164,12 @@ class Fingerprints:
         return {(name.database, name.name): one.total.rows for name, one in self.objects.items() if one.chunks}
 
     def within(self, scope: Scope) -> Fingerprints:
+        def affects(gap: Gap) -> bool:
+            kind = Kind.TABLE if gap.table else Kind.DATABASE
+            return not gap.database or scope(ObjectName(kind, gap.database, gap.table))
+
         objects = {name: one for name, one in self.objects.items() if scope(name)}
-        return Fingerprints(self.dialect, objects, tuple(gap for gap in self.gaps if not gap.name or scope(gap.name)))
+        return Fingerprints(self.dialect, objects, tuple(filter(affects, self.gaps)))
 
 
 class DifferenceKind(StrEnum):

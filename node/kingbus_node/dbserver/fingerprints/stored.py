@@ -18,13 +18,13 @@ from kingbus_node.dbserver.fingerprints.model import (
     Chunk,
     Fingerprint,
     Fingerprints,
-    Gap,
     KeyRange,
     Kind,
     ObjectName,
     Part,
     RowSum,
 )
+from kingbus_node.dbserver.gaps import Gap
 
 VERSION: Final = 1
 _HEAD: Final = re.compile(rb"kingbus-fingerprints (\d+)\n")
@@ -35,11 +35,11 @@ def encode_fingerprints(fingerprints: Fingerprints) -> bytes:
     output = io.BytesIO()
     output.write(b"kingbus-fingerprints %d\n" % VERSION)
     with gzip.GzipFile(fileobj=output, mode="wb", compresslevel=6, mtime=0) as lines:
-        gaps = ([gap.text, gap.name and _encode_name(gap.name)] for gap in fingerprints.gaps)
-        lines.write(_line([fingerprints.dialect.flavor, fingerprints.dialect.version_text, *gaps]))
+        lines.write(_line([fingerprints.dialect.flavor, fingerprints.dialect.version_text, *fingerprints.gaps]))
         for name, one in fingerprints.objects.items():
             chunks = [[chunk.range.last, *chunk.sum] for chunk in one.chunks]
-            lines.write(_line([_encode_name(name), one.definition, one.key, chunks]))
+            names = [name.kind, name.database, name.name, name.table, name.host]
+            lines.write(_line([names, one.definition, one.key, chunks]))
     return output.getvalue()
 
 
@@ -53,7 +53,7 @@ def decode_fingerprints(data: bytes) -> Fingerprints | None:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(data[head.end() :])) as lines:
             flavor, version, *stored_gaps = json.loads(lines.readline())
-            gaps = tuple(Gap(text, name and _decode_name(*name)) for text, name in stored_gaps)
+            gaps = tuple(Gap(*gap) for gap in stored_gaps)
             return Fingerprints(Dialect(Flavor(flavor), version), dict(map(_decode_object, lines)), gaps)
     except (OSError, EOFError, zlib.error, ValueError, TypeError, AttributeError) as error:
         raise ValueError(f"the fingerprints are damaged: {error}") from error
@@ -63,22 +63,14 @@ def _line(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode() + b"\n"
 
 
-def _encode_name(name: ObjectName) -> list[str]:
-    return [name.kind, name.database, name.name, name.table, name.host]
-
-
-def _decode_name(kind: str, *names: str) -> ObjectName:
-    return ObjectName(Kind(kind), *names)
-
-
 def _decode_object(line: bytes) -> tuple[ObjectName, Fingerprint]:
-    name, parts, key, stored = json.loads(line)
+    (kind, *names), parts, key, stored = json.loads(line)
     chunks: list[Chunk] = []
     for last, rows, checksum in stored:
         after = chunks[-1].range.last if chunks else None
         chunks.append(Chunk(KeyRange(after, _decode_bound(last)), RowSum(int(rows), int(checksum))))
     definition = {Part(part): value for part, value in parts.items()}
-    return _decode_name(*name), Fingerprint(definition, tuple(chunks), key)
+    return ObjectName(Kind(kind), *names), Fingerprint(definition, tuple(chunks), key)
 
 
 def _decode_bound(values: list[str] | None) -> Bound | None:

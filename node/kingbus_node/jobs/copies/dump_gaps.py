@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus_node.dbserver.facts.variables import read_status_like
-from kingbus_node.dbserver.fingerprints.model import Gap, Kind, ObjectName
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
@@ -34,7 +34,7 @@ def sys_gaps(server: Queries) -> Iterator[Gap]:
         names += [f"sys.{name}" for database, name in rows if database == "sys"]  # the query may also find Sys
     if names:
         text = f"the dump lacks {list_some(sorted(names))} (move your own objects out of the database sys)"
-        yield Gap(text, ObjectName(Kind.DATABASE, "sys"))
+        yield Gap(text, "sys")
 
 
 def has_replicated_temporary_tables(server: Queries) -> bool:

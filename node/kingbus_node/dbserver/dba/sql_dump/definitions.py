@@ -13,7 +13,7 @@ from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.fingerprints.model import Gap, ObjectName
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.dbserver.sql_words import Word
 from kingbus_node.util.sql_syntax import STRING
 
@@ -80,7 +80,7 @@ class ExactDefinitions:
                 f"the dump may lack an emoji in the member {unknown[0]} of {table}.{column.quoted_name} (use an "
                 "account that may set sql_log_bin and create temporary tables)"
             )
-            self._on_gap(Gap(text, ObjectName.of_table(table.database, table.name)))
+            self._on_gap(Gap(text, table.database, table.name))
         return [(members[0].start, members[-1].end, ",".join(exact))]
 
     def _read_members(self, table: Table, column: TableColumn, numbers: list[int]) -> dict[int, bytes]:

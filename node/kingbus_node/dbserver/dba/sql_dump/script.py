@@ -31,7 +31,7 @@ from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, spread_st
 from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.object_names import ObjectNames
-from kingbus_node.dbserver.fingerprints.model import Gap, ObjectName
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.dbserver.provider_objects import is_provider_object, table_pattern
 from kingbus_node.util.problems import Text
 
@@ -251,7 +251,7 @@ class DumpScript:
             yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
             if table.definition.is_versioned and not self._session.dialect.can_load_history:
                 text = f"the dump has the current rows of {table}, but not its history (that needs MariaDB 10.11)"
-                self.gaps.append(Gap(text, ObjectName.of_table(database, name)))
+                self.gaps.append(Gap(text, database, name))
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
 

@@ -33,7 +33,7 @@ from kingbus_node.dbserver.facts.encryption import find_encrypted
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
-from kingbus_node.dbserver.fingerprints.model import Gap
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext

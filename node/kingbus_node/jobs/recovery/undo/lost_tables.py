@@ -17,7 +17,7 @@ from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.dba.sql_dump.tables import read_table as read_dumped_table
 from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
-from kingbus_node.dbserver.fingerprints.model import Gap
+from kingbus_node.dbserver.gaps import Gap
 from kingbus_node.jobs.recovery.inversion.removals import Removal
 from kingbus_node.jobs.recovery.undo.original import OriginalTransaction
 from kingbus_node.util.sql_syntax import unquote
