@@ -1,6 +1,6 @@
 """One node: starts its components in order, and stops them in roughly the reverse order.
 
-Start: configuration, log (with crash recovery), standby session, Raft, serve processes, admin API, read lease, leader
+Start: configuration, log (with crash recovery), reserve session, Raft, serve processes, admin API, read lease, leader
 tasks, and the watcher of the configuration file. A failure raises ``FatalError`` with a message for the user, and the
 components already started are stopped.
 
@@ -49,7 +49,7 @@ from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import NodeServices
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.ingest.standby_keeper import StandbyKeeper
+from kingbus_node.ingest.reserve_keeper import ReserveKeeper
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.api import expected_cluster
 from kingbus_node.kube.deletion import Deletion
@@ -213,15 +213,15 @@ class Node:
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
         binlog_index = binlog_search.BinlogIndex(reader, archived_files)
         self._cleanup.callback(reader.close)
-        standby = StandbyKeeper(live, self._log)
-        self._cleanup.callback(standby.stop)
-        standby.start()
+        reserve = ReserveKeeper(live, self._log)
+        self._cleanup.callback(reserve.stop)
+        reserve.start()
         self._cluster = cluster = self._start_raft()
-        standby.is_voter = lambda: cluster.is_voter
+        reserve.is_voter = lambda: cluster.is_voter
         self._cleanup.callback(cluster.close)
         self._lease = ReadLease(cluster, self._log, config.raft.isolation)
         self._cleanup.callback(self._lease.stop)
-        self._ingest = IngestManager(live, self._log, cluster, standby, cluster.attach_feed, self._metrics.observe_ack)
+        self._ingest = IngestManager(live, self._log, cluster, reserve, cluster.attach_feed, self._metrics.observe_ack)
         connections = self._supervisor.connections
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)

@@ -2,7 +2,7 @@
 
 A round waits for input, takes it (requests from other threads, short messages, entries, timers), and lets the driver
 act. Waking another thread costs more than the work for a small entry, so the loop does a short sync itself, with
-`standby` to take its place if the disk hangs. Long syncs run in `syncer`, and handshakes in `transport`. The loop also
+`stand_in` to take its place if the disk hangs. Long syncs run in `syncer`, and handshakes in `transport`. The loop also
 syncs the term and vote, the end of a segment, and the catalogue of source files, all of which are rare.
 
 The durability mark, the check of free space and the metrics are not on a commit's path: they follow once for many.
@@ -25,7 +25,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.cluster.log_transfer import Copier
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.cluster.peers import Peers
-from kingbus_node.cluster.standby import SHORT_SYNC_SECONDS, Standby
+from kingbus_node.cluster.stand_in import SHORT_SYNC_SECONDS, StandIn
 from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport.frames import Ping, Pong
 from kingbus_node.cluster.transport.links import Lane, Link
@@ -100,13 +100,13 @@ class Loop:
         self._next_bookkeeping = 0.0  # 0: nothing is waiting for it
         self._meter = PaceMeter(raft, time.monotonic(), time.process_time())
         self._syncer = Syncer(log, partial(inbox.post, self._end_sync), inbox.fail)
-        self._standby = Standby(self._standby_round, inbox, self._ping_interval / 2)
+        self._stand_in = StandIn(self._stand_in_round, inbox, self._ping_interval / 2)
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
 
     def start(self) -> None:
-        self.inbox.owners |= {self._thread, self._standby.thread}
+        self.inbox.owners |= {self._thread, self._stand_in.thread}
         self.peers.poll.register(self.inbox.fd, select.POLLIN)
-        self._standby.start()
+        self._stand_in.start()
         self._thread.start()
 
     def close(self) -> None:
@@ -192,12 +192,12 @@ class Loop:
             self._terms.shut_down(error)
         finally:
             self._running = False
-            self._standby.stop()
+            self._stand_in.stop()
             self._driver.detach(self._driver.feed)
             self.peers.close()
             self.inbox.close()
 
-    def _standby_round(self) -> bool:
+    def _stand_in_round(self) -> bool:
         if self._running:
             self._round(may_block=False)
         return self._running
@@ -215,7 +215,7 @@ class Loop:
             if not may_block or syncer.last_seconds >= SHORT_SYNC_SECONDS or self._log.unsynced_bytes > _INLINE_BYTES:
                 self._meter.record_size(self._log.unsynced_bytes)
                 syncer.request()
-            elif self._standby.cover(syncer.sync_inline):
+            elif self._stand_in.cover(syncer.sync_inline):
                 self._end_sync()
         if now >= self._next_bookkeeping and self.inbox.failure is None:
             self._do_bookkeeping()

@@ -1,6 +1,6 @@
 """Tells other threads that the Raft loop is blocked, so that they do not wait for it forever.
 
-The loop survives a sync of the log that hangs (see `standby`), but not its other writes, such as that of a new term.
+The loop survives a sync of the log that hangs (see `stand_in`), but not its other writes, such as that of a new term.
 """
 
 import threading

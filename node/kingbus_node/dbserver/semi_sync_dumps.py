@@ -85,7 +85,7 @@ def enough_other_replicas(connection: ServerConnection, cluster_uuid: str = "", 
 
 
 def _own_dumps(connection: ServerConnection, cluster_uuid: str, *, all_marked: bool) -> int:
-    """Return how many dumps may be those of Kingbus. `connection` or a standby session may hold a lock without one."""
+    """Return how many dumps may be those of Kingbus. `connection` or a reserve session may hold a lock without one."""
     sessions = read_sessions(connection)
     idle = {session.id for session in sessions if session.command in ("Sleep", "Query")}
     marked = len(read_lock_holders(connection, SHARED_LOCKS, cluster_uuid).keys() - idle)

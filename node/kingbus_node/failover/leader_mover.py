@@ -117,9 +117,9 @@ class LeaderMover:
         zone = source_zone(config, metadata)
         if request != str(source) or not zone or node_zone(config, metadata, self._cluster.address) != zone:
             return False
-        if self._cluster.suspended or self._ingest.standby.is_ready is False:
+        if self._cluster.suspended or self._ingest.reserve.is_ready is False:
             return False
-        try:  # a standby session outlasts a partition, so it proves nothing
+        try:  # a reserve session outlasts a partition, so it proves nothing
             with self._topology.connections.as_reader(source, self._topology.source_settings(), _LOGIN_TIMEOUT):
                 return True
         except ServerError:

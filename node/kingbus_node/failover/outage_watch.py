@@ -237,7 +237,7 @@ class OutageWatch:
         return None if endpoint is None else _ANSWERS[self._look(endpoint)]
 
     def _look(self, endpoint: Address) -> Found:
-        """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
+        """Log in as the reader would. If a waiting commit blocks that, a reserve session still reaches the source."""
         state = self._topology.state
         settings = self._topology.source_settings()
         started = runtime.monotonic()
@@ -254,7 +254,7 @@ class OutageWatch:
                 unused = self._topology.domains.find(gtids, state)
                 return Found.OTHER_SERVER if lost_gtids(gtids, state.executed, unused) else Found.SOURCE
         except ServerError as error:
-            if isinstance(error, Unanswered) and self._ingest.standby.is_answered(timeout / 4):
+            if isinstance(error, Unanswered) and self._ingest.reserve.is_answered(timeout / 4):
                 return Found.SOURCE
             return _classify(error, has_timed_out=runtime.monotonic() - started >= timeout)
 

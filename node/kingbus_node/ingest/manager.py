@@ -15,7 +15,7 @@ The rules:
    does not respond, and there is nothing to roll back.
 5. Errors are retried with backoff for as long as the term lasts. They never stop the node.
 6. A reloaded configuration restarts the reader only if it concerns the connection, and never during a source switch.
-7. A reader that directly follows another, in a new term or with new settings, starts on this node's standby session.
+7. A reader that directly follows another, in a new term or with new settings, starts on this node's reserve session.
 """
 
 import contextlib
@@ -39,9 +39,9 @@ from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.client.connection import ServerConnection, brief_connection
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.semi_sync_dumps import end_earlier_dumps, enough_other_replicas
+from kingbus_node.ingest.reserve_keeper import ReserveKeeper
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
-from kingbus_node.ingest.standby_keeper import StandbyKeeper
 from kingbus_node.ingest.unlogged import UnloggedRecorder
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
@@ -126,7 +126,7 @@ class IngestManager:
         live: LiveConfig,
         log: Log,
         cluster: Cluster,
-        standby: StandbyKeeper,
+        reserve: ReserveKeeper,
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
@@ -138,7 +138,7 @@ class IngestManager:
         self._lend = lend
         self._cluster = cluster
         self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now, lambda: log.state.executed)
-        self.standby = standby
+        self.reserve = reserve
         self._takes_over = False  # the next reader directly follows another
         self._tidied: ActiveDump | None = None  # the last dump whose predecessors were ended
         self.metadata = MetadataWriter(log)
@@ -325,7 +325,7 @@ class IngestManager:
                 SourceState.STOPPED,
                 endpoint,
                 commits=self._monitor.progress(endpoint),
-                has_standby=self.standby.is_ready,
+                has_reserve=self.reserve.is_ready,
             )
         status = reading.poll.with_findings(reading.reader.status())
         totals = reading.before
@@ -340,7 +340,7 @@ class IngestManager:
             acks=totals.acks + status.acks,
             warnings=_current_warnings(status, metadata),
             commits=self._monitor.progress(status.endpoint),
-            has_standby=self.standby.is_ready,
+            has_reserve=self.reserve.is_ready,
         )
 
     def count_other_replicas(self) -> int:
@@ -438,7 +438,7 @@ class IngestManager:
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
             on_file=self._on_file,
-            standby=self.standby,
+            reserve=self.reserve,
             takes_over=takes_over,
             has_encrypted_volume=lambda: self._config.storage.encrypted_volume,
         )
@@ -456,7 +456,7 @@ class IngestManager:
                 self._changed.notify_all()
             self._probe = recorder, probe
             self._wait_while_current(leader_term, config, metadata)
-            self._takes_over = self._restarts_at_once(reader, leader_term) and self.standby.renew()
+            self._takes_over = self._restarts_at_once(reader, leader_term) and self.reserve.renew()
         finally:
             self._probe = None
             poll.stop()

@@ -45,7 +45,7 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         commits_wait_for=None if status.commits is None else status.commits.stall,
         commit_stall_seconds=_stalled_seconds(status.commits),
         warnings=row_logging_warnings(stored_variables(state.metadata)) + status.group_warnings,
-        standby_session=status.has_standby,
+        standby_session=status.has_reserve,
         doubt=current.doubt,
         other_acknowledgers=other_acknowledgers,
         acknowledgers_missing=current.acknowledgers_missing if other_acknowledgers else 0,

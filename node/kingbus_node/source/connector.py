@@ -27,9 +27,9 @@ from kingbus_node.source.metadata import source_identity, source_metadata
 from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.other_replicas import settle_semi_sync
 from kingbus_node.source.refusals import ANONYMOUS_WHILE_ON
+from kingbus_node.source.reserve_session import ReserveSession
 from kingbus_node.source.resume import DumpPlan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
-from kingbus_node.source.standby_session import StandbySession
 from kingbus_node.source.variables import list_globals, read_source_variables
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
@@ -41,17 +41,17 @@ _TRIES_FOR_WANTED: Final = 16
 _TURNS_FOR_POLLER: Final = 15
 _TURN: Final = 0.3  # seconds
 _SHORT_TIMEOUT: Final = 3.0
-"""Seconds to wait for a new login or for the standby session, while the other one is still to be tried."""
+"""Seconds to wait for a new login or for the reserve session, while the other one is still to be tried."""
 
 _GtidPositions = Mapping[tuple[str, int], MariadbState | None]
 
 
-class Standby(Protocol):
-    """The part of `ingest.standby_keeper.StandbyKeeper`, in a higher layer, that a reader needs."""
+class Reserve(Protocol):
+    """The part of `ingest.reserve_keeper.ReserveKeeper`, in a higher layer, that a reader needs."""
 
-    def peek(self, settings: SourceSettings) -> StandbySession | None: ...
+    def peek(self, settings: SourceSettings) -> ReserveSession | None: ...
 
-    def take(self, settings: SourceSettings) -> StandbySession | None: ...
+    def take(self, settings: SourceSettings) -> ReserveSession | None: ...
 
 
 class Connector:
@@ -63,11 +63,11 @@ class Connector:
         settings: SourceSettings,
         replica: ReplicaIdentity,
         switch: Switch | None,
-        standby: Standby | None,
+        reserve: Reserve | None,
         *,
         takes_over: bool,
     ) -> None:
-        self._standby = standby
+        self._reserve = reserve
         self._takes_over = takes_over
         self._has_timed_out = False
         self.by_position = False
@@ -87,48 +87,48 @@ class Connector:
         self._wanted = itertools.repeat(identity, _TRIES_FOR_WANTED)
 
     @property
-    def has_standby(self) -> bool:
-        return self._peek_standby() is not None
+    def has_reserve(self) -> bool:
+        return self._peek_reserve() is not None
 
-    def standby_endpoint(self) -> Address | None:
-        """Return the endpoint of the standby session, if the next dump is to start on that."""
-        session = self._peek_standby() if self._takes_over else None
+    def reserve_endpoint(self) -> Address | None:
+        """Return the endpoint of the reserve session, if the next dump is to start on that."""
+        session = self._peek_reserve() if self._takes_over else None
         return None if session is None else session.connection.endpoint
 
     def open(self, endpoint: Address) -> OpenedDump:
         """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError.
 
-        A reader that takes over starts on the standby session. Once a dump has ended, something may have changed, so
-        the next one logs in again. It uses the standby session only if waiting commits seem to block that login.
+        A reader that takes over starts on the reserve session. Once a dump has ended, something may have changed, so
+        the next one logs in again. It uses the reserve session only if waiting commits seem to block that login.
         """
         takes_over, self._takes_over = self._takes_over, False
-        if takes_over and (opened := self._open_on_standby(endpoint)):
+        if takes_over and (opened := self._open_on_reserve(endpoint)):
             return opened
-        timeout = _SHORT_TIMEOUT if self.has_standby and not self._has_timed_out else CONNECT_TIMEOUT
+        timeout = _SHORT_TIMEOUT if self.has_reserve and not self._has_timed_out else CONNECT_TIMEOUT
         self._has_timed_out = False
         try:
             return self._open_with_login(endpoint, timeout)
         except Unanswered:
             self._has_timed_out = True  # the source may just be slow
-            if opened := self._open_on_standby(endpoint):
+            if opened := self._open_on_reserve(endpoint):
                 return opened
             raise
 
-    def _peek_standby(self) -> StandbySession | None:
-        return None if self._standby is None or self._pending_switch() else self._standby.peek(self._settings)
+    def _peek_reserve(self) -> ReserveSession | None:
+        return None if self._reserve is None or self._pending_switch() else self._reserve.peek(self._settings)
 
     def _pending_switch(self) -> Switch | None:
         return None if self._switch is None or self._switch.is_committed(self._log.state.metadata) else self._switch
 
-    def _open_on_standby(self, endpoint: Address) -> OpenedDump | None:
+    def _open_on_reserve(self, endpoint: Address) -> OpenedDump | None:
         """Return None unless this succeeds: a new login then tells what is wrong.
 
         The source's variables and its other semi-sync replicas are left to the poll, which follows at once.
         """
-        session = self._peek_standby()
-        if self._standby is None or session is None or session.connection.endpoint != endpoint:
+        session = self._peek_reserve()
+        if self._reserve is None or session is None or session.connection.endpoint != endpoint:
             return None
-        if (session := self._standby.take(self._settings)) is None:
+        if (session := self._reserve.take(self._settings)) is None:
             return None
         connection = session.connection
         context = self._context
@@ -143,9 +143,9 @@ class Connector:
                 changes |= self._log.state.metadata.difference(Metadata.other_acknowledgers.to(0))
                 link = connection.start_dump(plan.command, context.wakeup, plan.connect_state)
         except ServerError as error:
-            logger.info("source %s: cannot use the standby session: %s", endpoint, error)
+            logger.info("source %s: cannot use the reserve session: %s", endpoint, error)
             return None
-        logger.info("source %s: continuing on the standby session", endpoint)
+        logger.info("source %s: continuing on the reserve session", endpoint)
         return OpenedDump(link, info, plan, changes)
 
     def _open_with_login(self, endpoint: Address, timeout: float) -> OpenedDump:

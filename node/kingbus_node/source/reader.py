@@ -19,7 +19,7 @@ from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerErr
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET
 from kingbus_node.source.checks import ReplicaIdentity, switch_endpoints
-from kingbus_node.source.connector import Connector, Standby
+from kingbus_node.source.connector import Connector, Reserve
 from kingbus_node.source.dump import DumpContext, IngestDump, OpenedDump
 from kingbus_node.source.errors import Diverged, OtherServer, PositionGone, UnexpectedFile
 from kingbus_node.source.extra_dump import ExtraDumps
@@ -68,7 +68,7 @@ class SourceReader:
         lend: Lender | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
         on_file: Callable[[], None] = lambda: None,
-        standby: Standby | None = None,
+        reserve: Reserve | None = None,
         takes_over: bool = False,
         has_encrypted_volume: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -80,7 +80,7 @@ class SourceReader:
         lend: hands the connection to the Raft loop once caught up (`live`). Without it, this thread does all reading.
         on_ack: called after each acknowledgement with the seconds since the source's commit.
         on_file: called in the thread whenever a dump starts, or reaches another file.
-        standby: keeps a session on which a dump can start without a login.
+        reserve: keeps a session on which a dump can start without a login.
         takes_over: another reader, on any node, has just stopped. The first dump then starts on that session.
         has_encrypted_volume: returns ``storage.encrypted_volume``, without which no log begins with encrypted binlogs.
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
@@ -96,7 +96,7 @@ class SourceReader:
             log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack, has_encrypted_volume
         )
         self._stopped = self._context.interrupter.stopped
-        self._connector = Connector(self._context, settings, replica, switch, standby, takes_over=takes_over)
+        self._connector = Connector(self._context, settings, replica, switch, reserve, takes_over=takes_over)
         self._missing = MissingFinder(log)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
         # The files of the `UnexpectedFile`s since the last failure. With only the last one, two such files would each
@@ -173,7 +173,7 @@ class SourceReader:
         status = self.tracker
         backoff = Backoff(retry.initial, retry.max)
         index = self._first
-        if (ready := self._connector.standby_endpoint()) is not None:
+        if (ready := self._connector.reserve_endpoint()) is not None:
             index = endpoints.index(ready)
         while not self._stopped.is_set():
             status.endpoint = endpoints[index]
@@ -261,8 +261,8 @@ class SourceReader:
 
     def _cause_of(self, error: Exception) -> Cause | None:
         has_semi_sync = self._settings.failover.mode != "off" or self._context.log.state.metadata.semi_sync
-        # A standby session that is left has got no answer either, so the whole server hangs.
-        may_be_blocked = isinstance(error, Unanswered) and not self._connector.has_standby
+        # A reserve session that is left has got no answer either, so the whole server hangs.
+        may_be_blocked = isinstance(error, Unanswered) and not self._connector.has_reserve
         return Cause.SESSIONS_BLOCKED if has_semi_sync and may_be_blocked else None
 
     def _fail(

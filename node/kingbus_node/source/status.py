@@ -78,7 +78,7 @@ class SourceStatus:
     acknowledgers_missing: int = 0  # how many more semi-sync replicas the source needs, if Kingbus is none of them
     retention: BinlogRetention | None = None  # as last read from the server `identity`
     missing_transactions: MissingTransactions | None = None
-    has_standby: bool | None = None  # see `StandbyKeeper.is_ready`
+    has_reserve: bool | None = None  # see `ReserveKeeper.is_ready`
 
     @property
     def is_receiving(self) -> bool:

@@ -86,7 +86,7 @@ def test_next_leader_needs_no_free_thread_of_a_pool(begin, compression):
 def test_leader_needs_no_login_after_it_has_enabled_semi_sync(begin):
     """From then on, an account change would block that login, and wait for the leader in turn."""
     (node,) = begin(MYSQL, nodes=1).cluster.nodes
-    assert "continuing on the standby session" in node.log.read_text().partition("enabling semi-sync")[2]
+    assert "continuing on the reserve session" in node.log.read_text().partition("enabling semi-sync")[2]
 
 
 @pytest.mark.long
@@ -155,7 +155,7 @@ def test_standby_session_acknowledges_nothing_after_a_binlog_reset(begin, releas
         node.resume()
     leader = stage.cluster.wait_leader()
     wait_until(lambda: leader.status()["source"]["state"] == "refused", 60, "the refusal", interval=0.2)
-    assert "cannot use the standby session" in leader.log.read_text()
+    assert "cannot use the reserve session" in leader.log.read_text()
     assert not statement.done() or statement.exception() is not None  # the fence may have ended it
 
 

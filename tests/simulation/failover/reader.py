@@ -34,12 +34,12 @@ def _record(term, changes):
 
 
 class Reader:
-    """Stands for `IngestManager`. Every node is taken to have a standby session at the source."""
+    """Stands for `IngestManager`. Every node is taken to have a reserve session at the source."""
 
     def __init__(self, node):
         self._node, self._world, self._scheduler = node, node.world, node.world.scheduler
         self.metadata = MetadataWriter(node)
-        self.standby = SimpleNamespace(is_answered=lambda _: self._world.network.is_heard(node.name, self._source()))
+        self.reserve = SimpleNamespace(is_answered=lambda _: self._world.network.is_heard(node.name, self._source()))
         self._run, self._transactions = None, 0
         self.stop()
 

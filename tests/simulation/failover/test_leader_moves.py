@@ -62,7 +62,7 @@ def test_transfer_by_an_administrator_lasts_for_the_usual_wait(world):
     world.wait(lambda: world.leader.name == "node1")
 
 
-@pytest.mark.parametrize("obstacle", ["other zones", "no standby session", "suspended", "cut off from the source"])
+@pytest.mark.parametrize("obstacle", ["other zones", "no reserve session", "suspended", "cut off from the source"])
 @simulated()
 def test_node_that_would_not_keep_the_leadership_does_not_get_it(world, obstacle):
     spread(world)
@@ -70,7 +70,7 @@ def test_node_that_would_not_keep_the_leadership_does_not_get_it(world, obstacle
     near = world.nodes[1]
     if obstacle == "other zones":
         set_zones(world, {"east": ("db2", "node1"), "west": ("node2",)}, [near])
-    elif obstacle == "no standby session":
+    elif obstacle == "no reserve session":
         near._reader.standby.is_ready = False
     elif obstacle == "suspended":
         near.suspended = "its disk hangs"

@@ -338,7 +338,7 @@ def send_command(
 def wait_standby_sessions(cluster):
     """Wait until every running node is logged in to the source, ready to take over."""
     for node in cluster.running:
-        wait_until(lambda node=node: node.local_status().source.standby_session, 90, "a standby session", interval=0.1)
+        wait_until(lambda node=node: node.local_status().source.standby_session, 90, "a reserve session", interval=0.1)
 
 
 def wait_unprotected_reason(stage, text):

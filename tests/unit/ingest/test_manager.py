@@ -22,8 +22,8 @@ from kingbus_node.config.schema import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
 from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.reserve_keeper import ReserveKeeper
 from kingbus_node.ingest.source_probe import SourceProbe
-from kingbus_node.ingest.standby_keeper import StandbyKeeper
 from kingbus_node.raft.errors import (
     ConsensusError,
     NotLeaderError,
@@ -105,7 +105,7 @@ class Setup:
             }
         )
         self.live = LiveConfig(self.config)
-        self.manager = IngestManager(self.live, self.cluster, self.cluster, StandbyKeeper(self.live, self.cluster))
+        self.manager = IngestManager(self.live, self.cluster, self.cluster, ReserveKeeper(self.live, self.cluster))
         self.cluster.add_commit_listener(self.manager.committed)
         self.cluster.listeners.append(self.manager.set_leader_term)
         self.manager.start()
@@ -479,7 +479,7 @@ def test_failure_at_any_step_leaks_no_reader_thread(
 
 def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> None:
     """The indexes of its last entries may now hold another leader's entries."""
-    manager, notified = IngestManager(setup.live, setup.cluster, setup.cluster, setup.manager.standby), list[int]()
+    manager, notified = IngestManager(setup.live, setup.cluster, setup.cluster, setup.manager.reserve), list[int]()
     reader: Any = SimpleNamespace(committed=notified.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
     manager._reading = SimpleNamespace(reader=reader, leader_term=first)

@@ -1,7 +1,7 @@
 """A second thread that runs the Raft loop while the first is held up in a sync.
 
 The loop does a short sync in its own thread, because waking the sync thread and being woken again would add to every
-commit. But a disk can hang, and heartbeats must go on then. The standby thread checks a few times per heartbeat
+commit. But a disk can hang, and heartbeats must go on then. The stand-in thread checks a few times per heartbeat
 interval, which costs a commit nothing, and runs the loop's rounds until the sync returns.
 """
 
@@ -14,10 +14,10 @@ from kingbus_node.cluster.inbox import Inbox
 from kingbus_node.util.threads import Background
 
 SHORT_SYNC_SECONDS: Final = 0.01
-"""A sync that takes longer is slow: the standby thread may take over, and the next sync goes to the sync thread."""
+"""A sync that takes longer is slow: the stand-in thread may take over, and the next sync goes to the sync thread."""
 
 
-class Standby(Background):
+class StandIn(Background):
     """The thread that runs the Raft loop's rounds while the loop's own is in a slow sync. Only one runs at a time.
 
     :param run_round: runs one round without syncing, and returns False if the loop is ending
@@ -32,11 +32,11 @@ class Standby(Background):
         self._turn = threading.Lock()  # held by the loop's own thread, except during `cover`
         self._turn.acquire()
         self._sync_start: float | None = None
-        super().__init__("raft-standby")
+        super().__init__("raft-stand-in")
         self.thread = self._thread
 
     def cover(self, sync: Callable[[], bool]) -> bool:
-        """Call `sync` and return its result. If it is slow, the standby thread runs the rounds meanwhile."""
+        """Call `sync` and return its result. If it is slow, the stand-in thread runs the rounds meanwhile."""
         self._sync_start = time.monotonic()
         self._turn.release()
         try:

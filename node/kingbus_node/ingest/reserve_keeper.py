@@ -1,4 +1,4 @@
-"""Keeps a `StandbySession` on every voter while the source uses semi-sync.
+"""Keeps a `ReserveSession` on every voter while the source uses semi-sync.
 
 No timeout ends the session while it waits, so it survives a partition and a source that hangs. It is renewed by a new
 login, which repeats the checks, and is closed only once its replacement is ready.
@@ -22,8 +22,8 @@ from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.other_replicas import may_stop_acknowledging
 from kingbus_node.source.reader import HEARTBEAT
+from kingbus_node.source.reserve_session import ReserveSession
 from kingbus_node.source.settings import effective_settings, reader_must_reconnect
-from kingbus_node.source.standby_session import StandbySession
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata, StoredSource
 from kingbus_node.store.source_variables import latest_variable
@@ -49,8 +49,8 @@ class _Target(NamedTuple):
     source: StoredSource
 
 
-class StandbyKeeper:
-    """A thread that keeps this node's standby session. Call `start` and `stop` once each; the rest is thread-safe."""
+class ReserveKeeper:
+    """A thread that keeps this node's reserve session. Call `start` and `stop` once each; the rest is thread-safe."""
 
     def __init__(self, live: LiveConfig, log: Log) -> None:
         self._live = live
@@ -58,7 +58,7 @@ class StandbyKeeper:
         self.is_voter: Callable[[], bool] = lambda: True
         """The node sets this once Raft runs."""
         self._lock = threading.Lock()
-        self._session: StandbySession | None = None
+        self._session: ReserveSession | None = None
         self._target: _Target | None = None
         self._request: Future[bool] | None = None
         self._due = 0.0
@@ -70,7 +70,7 @@ class StandbyKeeper:
     def start(self) -> None:
         """Start, and wait briefly for the first session. A restarted node may become the leader at once."""
         self._request = request = Future[bool]()
-        threading.Thread(target=self._run, name="standby-keeper", daemon=True).start()
+        threading.Thread(target=self._run, name="reserve-keeper", daemon=True).start()
         wait([request], _OPEN_TIMEOUT)
 
     def stop(self) -> None:
@@ -80,10 +80,10 @@ class StandbyKeeper:
 
     @property
     def is_ready(self) -> bool | None:
-        """Whether this node has a standby session; None if it needs none."""
+        """Whether this node has a reserve session; None if it needs none."""
         return None if self._target is None else self._session is not None
 
-    def peek(self, settings: SourceSettings) -> StandbySession | None:
+    def peek(self, settings: SourceSettings) -> ReserveSession | None:
         """Return the session if a dump with these settings can start on it. The caller must not use its connections."""
         session = self._session
         target = self._wanted()
@@ -92,7 +92,7 @@ class StandbyKeeper:
         is_same = (session.info.identity, session.replica.uuid) == (target.source.key, target.replica.uuid)
         return session if is_same else None
 
-    def take(self, settings: SourceSettings) -> StandbySession | None:
+    def take(self, settings: SourceSettings) -> ReserveSession | None:
         """Like `peek`, but the caller now owns the session. The next one is opened shortly afterwards.
         A session on which the source does not answer is kept for the time when it does.
         """
@@ -150,7 +150,7 @@ class StandbyKeeper:
         settings = target.settings
         connect = partial(self._connect, settings.endpoints[self._endpoint % len(settings.endpoints)], settings)
         try:
-            session = StandbySession.open(
+            session = ReserveSession.open(
                 connect, settings, target.replica, HEARTBEAT, self._log.state.metadata, self._session
             )
         finally:
@@ -165,7 +165,7 @@ class StandbyKeeper:
         connection.set_timeout(CONNECT_TIMEOUT)
         return connection
 
-    def _replace(self, session: StandbySession | None) -> None:
+    def _replace(self, session: ReserveSession | None) -> None:
         with self._lock:
             old, self._session, self._due = self._session, session, time.monotonic() + RENEW_AFTER
         if old is not None:
@@ -179,12 +179,12 @@ class StandbyKeeper:
             self._replace(None)  # and wait until the next renewal, because failed logins can lock an account
         else:
             self._due = now + self._backoff.next()
-        logger.debug("cannot open a standby session: %s", error, exc_info=not isinstance(error, ServerError))
+        logger.debug("cannot open a reserve session: %s", error, exc_info=not isinstance(error, ServerError))
         if self._session is None and self._warn_at is None:
             self._warn_at = now + _WARN_AFTER
         elif self._warn_at is not None and now >= self._warn_at:
             self._warn_at = float("inf")
-            logger.warning("no standby session on the source, so this node would be slower to take over: %s", error)
+            logger.warning("no reserve session on the source, so this node would be slower to take over: %s", error)
 
     def _wanted(self) -> _Target | None:
         config = self._live.current

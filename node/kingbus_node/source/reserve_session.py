@@ -1,4 +1,4 @@
-"""A standby session: logged in to the source and checked, so that a dump can start on it while commits wait.
+"""A reserve session: logged in to the source and checked, so that a dump can start on it while commits wait.
 
 On MySQL, a waiting account statement holds a lock that every login needs, and also SHOW STATUS, SHOW VARIABLES, KILL
 and COM_REGISTER_SLAVE. So `open` does all of those in advance, and `activate` sends only what needs no such lock.
@@ -37,7 +37,7 @@ _SCAN_TIMEOUT: Final = 15.0  # seconds for BINLOG_GTID_POS, which reads a binlog
 
 
 @dataclass(slots=True)
-class StandbySession:
+class ReserveSession:
     """One thread uses it at a time. Its methods raise ServerError."""
 
     connection: ServerConnection
