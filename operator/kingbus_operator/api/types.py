@@ -1649,6 +1649,8 @@ class Cluster:
     """The value of the annotation kingbus.io/approved-update."""
     last_applied: str = ""
     """The manifest as ``kubectl apply`` was last given it, in JSON. Other tools do not record it."""
+    stalled_reason: str = ""
+    """The reason of the stored condition Stalled."""
 
     @property
     def server_ids(self) -> tuple[int, int]:
@@ -1663,6 +1665,7 @@ class Cluster:
         status = body.get("status")
         assert isinstance(metadata, dict)
         annotations = metadata.get("annotations") or {}
+        conditions = status.get("conditions", ()) if isinstance(status, dict) else ()
         return cls(
             namespace=str(metadata["namespace"]),
             name=str(metadata["name"]),
@@ -1673,6 +1676,7 @@ class Cluster:
             cluster_id=str(status.get("clusterId", "")) if isinstance(status, dict) else "",
             approved_update=str(annotations.get("kingbus.io/approved-update", "")),
             last_applied=str(annotations.get("kubectl.kubernetes.io/last-applied-configuration", "")),
+            stalled_reason=next((str(one.get("reason")) for one in conditions if one.get("type") == "Stalled"), ""),
         )
 
 

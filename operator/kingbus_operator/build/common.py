@@ -32,7 +32,7 @@ INCARNATION_ANNOTATION = "kingbus.io/disk"
 TEMPLATE_ANNOTATION = "kingbus.io/template"
 """On pods: the digest of the pod template that they were created from, or have reached by reloading their file."""
 RESTART_ANNOTATION = "kingbus.io/restart"
-"""On pods: the same digest without the settings that nodes reload. Pods of earlier releases lack it."""
+"""On pods: the same digest without the settings that nodes reload."""
 REFRESH_ANNOTATION = "kingbus.io/refreshed"
 """On pods: the time of a change whose only purpose is that the kubelet refreshes the pod's files."""
 RELEASE_ANNOTATION = "kingbus.io/release"
@@ -84,7 +84,6 @@ class Inputs:
     """Whether the Secret of ``source.credentialsSecretRef`` has the source's public key."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` is left out of the users file, because nodes would reject it."""
-    unsupported_users: frozenset[str] = frozenset()  # users with a setting that some node would reject
     dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
     lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
     cluster_domain: str = "cluster.local"
@@ -97,7 +96,6 @@ class Inputs:
     one_pod_per_host: bool = False  # whether ``spread: Required`` is in effect
     standby_certificate: bool = False  # whether the Secret of ``source.standby.tls`` has a client certificate
     is_isolated: bool = False  # whether another NetworkPolicy limits the nodes' ingress
-    nodes_accept_standby: bool = True  # otherwise ``source.standby`` is left out of their file
     is_standby: bool = False  # whether the cluster is one now. The spec may keep the section after the takeover
 
     @property

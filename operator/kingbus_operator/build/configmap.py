@@ -54,14 +54,14 @@ def users_file(inputs: Inputs) -> str:
 
 
 def _user(inputs: Inputs, user: User) -> Json:
-    """Build an item of the users file. Leave out unused settings: nodes of earlier releases reject their keys."""
+    """Build an item of the users file."""
     item: Json = {
         "user": user.name,
         "password_file": f".{user.name}" if user.name in inputs.dotted_users else user.name,
         "privileges": [str(privilege) for privilege in user.privileges],
         "require_tls": user.require_tls,
     }
-    if user.name in inputs.lost_filters or user.name in inputs.unsupported_users:
+    if user.name in inputs.lost_filters:
         return item | {"privileges": []}  # without an item, it could replicate
     if user.query_as is not None and user.name not in inputs.query_as_disabled:
         is_mounted = user.name in inputs.cluster.spec.access.mounted_query_accounts
@@ -115,7 +115,8 @@ def node_config(inputs: Inputs) -> Json:
     """Build the configuration for ``kingbus node --config``. See docs/reference/configuration.md.
 
     Nodes of the previous release reject unknown keys, and read this file too while an update is deferred or
-    ``spec.image`` names that release.
+    ``spec.image`` names that release. So unused settings are left out. That also keeps the file's digest, and with it
+    the pods, the same across releases.
     """
     spec = inputs.cluster.spec
     names = inputs.names
@@ -163,7 +164,7 @@ def node_config(inputs: Inputs) -> Json:
 
 
 def _archive(inputs: Inputs) -> Json:
-    """Return the node configuration's ``archive`` section, or {} without an archive: older nodes reject the key."""
+    """Return the node configuration's ``archive`` section, or {} without an archive."""
     archive = inputs.cluster.spec.archive
     if archive is None:
         return {}
@@ -210,14 +211,14 @@ def _source(inputs: Inputs) -> Json:
     source = inputs.cluster.spec.source
     start = source.start
     failover: Json = {}
-    if source.is_routed:  # older nodes reject the key
+    if source.is_routed:
         failover = {
             "mode": source.failover.mode.lower(),
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],
             "after": source.failover.after,
         }
         promotable = (*source.endpoints, *source.failover.candidates)
-        optional: Json = {  # older nodes reject these keys
+        optional: Json = {
             "priorities": {address(one): one.priority for one in promotable if one.priority is not None} or None,
             "manual_only": [address(one) for one in promotable if one.manual_only] or None,
             "crashed_after": source.failover.crashed_after,
@@ -231,7 +232,7 @@ def _source(inputs: Inputs) -> Json:
             "accept_differences": source.failover.accept_differences or None,
         }
         failover |= {key: value for key, value in optional.items() if value is not None}
-        if source.failover.rejoin is not Rejoin.MANUAL:  # older nodes reject the key
+        if source.failover.rejoin is not Rejoin.MANUAL:
             failover["rejoin"] = source.failover.rejoin.lower()
         has_admin = source.failover.admin_secret_ref is not None
         if has_admin or not source.has_failover:  # without failover, a node polls only if it is given an account
@@ -247,7 +248,7 @@ def _source(inputs: Inputs) -> Json:
         **({"get_public_key": True} if source.get_public_key else {}),
         "server_id": inputs.cluster.server_ids[0],
         "semi_sync": source.semi_sync,
-        **({"acknowledge": "always"} if source.acknowledge is Acknowledge.ALWAYS else {}),  # older nodes reject the key
+        **({"acknowledge": "always"} if source.acknowledge is Acknowledge.ALWAYS else {}),
         "compression": [str(item) for item in source.compression],
         "tls": source_tls(inputs),
         "start": start.gtid_set or start.position or start.from_.value.lower(),
@@ -257,9 +258,9 @@ def _source(inputs: Inputs) -> Json:
 
 
 def _standby(inputs: Inputs) -> Json:
-    """Return the key ``standby`` of the section ``source``, or {} if it is not used: older nodes reject it."""
+    """Return the key ``standby`` of the section ``source``, or {} if it is not used."""
     standby = inputs.cluster.spec.source.standby
-    if standby is None or not inputs.nodes_accept_standby:
+    if standby is None:
         return {}
     section: Json = {
         "endpoints": [address(endpoint) for endpoint in standby.endpoints],

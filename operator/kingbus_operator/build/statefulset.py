@@ -159,7 +159,7 @@ def _without_reloaded(inputs: Inputs) -> Inputs:
         standby = standby.model_copy(update=servers | {"get_public_key": False, "take_over": False})
     source = spec.source.model_copy(update=servers | {"failover": failover, "standby": standby})
     cluster = replace(inputs.cluster, spec=spec.model_copy(update={"source": source}))
-    return replace(inputs, cluster=cluster, nodes_accept_standby=True)
+    return replace(inputs, cluster=cluster)
 
 
 def _spec_digest(inputs: Inputs) -> str:

@@ -70,12 +70,11 @@ _USED_ITEMS = {
 def node_view(response: Mapping[str, object], source_response: Mapping[str, object], host: str = "") -> NodeView:
     """Read ``GET /v1/status`` and a leader's ``GET /v1/source``. `host` is the node's verified host name.
 
-    Raises TypeError if the term or a member is malformed. The decoded types give a default for a field that an earlier
-    release does not send, so `response` itself is asked where the difference matters.
+    Raises TypeError if the term or a member is malformed. The decoded types give a default for a field that is missing
+    or malformed, so `response` itself is asked where the difference matters.
     """
     _check_raft_state(response)
     status = decode_response(Status, response)
-    raw_servers = dig_list(response, "servers")[-_MAX_ITEMS:]
     return NodeView(
         role=status.role,
         term=status.term,
@@ -103,19 +102,13 @@ def node_view(response: Mapping[str, object], source_response: Mapping[str, obje
         copied=0 if status.copying is None else status.copying.done_bytes,
         changing_members=status.members_change,
         awaited_voters=status.awaited_voters,
-        supports_filters=status.supports_filters,
-        supports_keep_table_ids=status.supports_keep_table_ids,
-        supports_placement=status.supports_placement,
-        supports_purge=status.supports_purge,
         config=_config(status.config),
-        servers=_servers(status, raw_servers),
-        ignores_reads=any(dig(server, "takes_reads") is None for server in raw_servers),
+        servers=tuple(map(_server, status.servers)),
         source_change=_source_change(status),
         failover_obstacle=_failover_obstacle(status.next_failover),
         rejoins=tuple(_rejoin(one.server, one.rejoin) for one in status.servers if one.rejoin is not None),
-        saved_errant=None if response.get("saved_errant") is None else _undismissed_errant(status),
+        saved_errant=tuple(_saved_errant(saved) for saved in status.saved_errant if not saved.dismissed),
         placement=_placement(status.placement),
-        supports_standby=isinstance(response.get("is_standby"), bool),
         is_standby=status.is_standby,
         standby=_standby(status.standby),
         takeover=status.takeover,
@@ -163,7 +156,7 @@ def _check_raft_state(response: Mapping[str, object]) -> None:
 
 def _is_empty(response: Mapping[str, object]) -> bool:
     """Return whether the node says that it has never belonged to a cluster. That allows a bootstrap, so neither a
-    missing cluster id (as of release 0.1.0) nor a malformed value counts as empty.
+    missing cluster id nor a malformed value counts as empty.
     """
     return response.get("cluster_id") == "" and not response.get("members") and not response.get("last_index")
 
@@ -230,21 +223,14 @@ def _archive(archive: ArchiveStatus | None) -> ArchiveView | None:
     )
 
 
-def _config(config: ConfigStatus | None) -> ConfigView | None:
-    if config is None:
-        return None
-    return ConfigView(config.file_sha256, _text(config.error))
+def _config(config: ConfigStatus | None) -> ConfigView:
+    return ConfigView("") if config is None else ConfigView(config.file_sha256, _text(config.error))
 
 
-def _servers(status: Status, raw_servers: list[object]) -> tuple[ServerView, ...]:
-    reports_emptiness = all(isinstance(dig(server, "may_be_empty"), bool) for server in raw_servers)
-    return tuple(_server(server, reports_emptiness=reports_emptiness) for server in status.servers)
-
-
-def _server(server: ServerHealth, *, reports_emptiness: bool) -> ServerView:
+def _server(server: ServerHealth) -> ServerView:
     return ServerView(
         _brief(server.server),
-        may_be_empty=server.may_be_empty if reports_emptiness else None,
+        may_be_empty=server.may_be_empty,
         unfinished=server.unfinished,
         role=_brief(server.role),
         state=_brief(server.state),
@@ -304,10 +290,6 @@ def _rejoin(server: str, rejoin: AutomaticRejoin) -> RejoinView:
         reason=_brief(_for_plugin(rejoin.reason)),
         advice=_brief(_for_plugin(rejoin.advice)),
     )
-
-
-def _undismissed_errant(status: Status) -> tuple[SavedErrantView, ...]:
-    return tuple(_saved_errant(saved) for saved in status.saved_errant if not saved.dismissed)
 
 
 def _saved_errant(saved: SavedErrant) -> SavedErrantView:

@@ -82,14 +82,6 @@ class PointLeaderService:
 
 
 @dataclass(frozen=True, slots=True)
-class EmptyReadService:
-    """An action that removes all addresses from the EndpointSlice for reads. Fails if that has changed."""
-
-    name: str
-    resource_version: str
-
-
-@dataclass(frozen=True, slots=True)
 class DescribeServerPods:
     """An action that tells the leader, in an annotation of an EndpointSlice, which pod has which address."""
 
@@ -216,7 +208,6 @@ Action = (
     | LabelPod
     | AnnotatePod
     | PointLeaderService
-    | EmptyReadService
     | DescribeServerPods
     | MarkVolume
     | OwnVolume
@@ -240,7 +231,7 @@ def subject(action: Action) -> str:
             return f"{action.kind} {action.name}"
         case DeleteBackupJob() | StartFill():
             return f"Job {action.job}"
-        case EmptyReadService() | DescribeServerPods():
+        case DescribeServerPods():
             return f"EndpointSlice {action.name}"
         case MarkVolume() | OwnVolume() | ExpandVolume() | ReplaceVolume():
             return f"PersistentVolumeClaim {action.claim}"
@@ -258,7 +249,6 @@ _INDEPENDENT = (
     LabelPod,
     AnnotatePod,
     PointLeaderService,
-    EmptyReadService,
     DescribeServerPods,
     ReportPlaces,
     OwnVolume,

@@ -66,8 +66,6 @@ def plan_fill(inputs: Inputs, fill: AutoFill, job: JobView | None, leader: NodeV
         attempts = _attempts_after(job, *ending, is_outdated=is_outdated)
     if leader is None or not leader.servers:
         return FillPlan(None, "NoLeader", "no leader reports the state of the servers")
-    if any(one.may_be_empty is None for one in leader.servers):
-        return FillPlan(None, "EarlierRelease", "the leader runs an earlier release, which cannot fill servers")
 
     listed = {*map(address, inputs.cluster.spec.source.servers)}
     attempts = {server: attempt for server, attempt in attempts.items() if server in listed}

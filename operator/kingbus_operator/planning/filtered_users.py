@@ -9,14 +9,12 @@ nulls. Two things still tell that a filter was meant: the dotted key, and kubect
 """
 
 import json
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Final
 
-import yaml
-
 from kingbus_node.util.problems import Problem
-from kingbus_operator.api.types import Access, Cluster, Spec, User
-from kingbus_operator.planning.observed import NodeView, PodView, dig, dig_list
+from kingbus_operator.api.types import Access, Cluster, User
+from kingbus_operator.planning.observed import dig, dig_list
 
 _NARROWING: Final = ("include", "exclude", "viewsAndTriggers")
 """The fields of ``tables`` without which a user receives more. The chart's admission policy names them too."""
@@ -70,50 +68,10 @@ def _dropped_field(user: User, applied: object) -> str | None:
     return next((f"tables.{key}" for key in dropped), None)
 
 
-def unsupported_users(spec: Spec, pods: Sequence[PodView], users_file: str) -> frozenset[str]:
-    """Return the users with a setting that the users file, which is now `users_file`, may not have yet."""
-    filtered = {user.name for user in spec.access.users if user.tables is not None or user.uncompress_events}
-    copiers = {user.name for user in spec.access.users if user.keep_table_ids}
-    unsupported: set[str] = set()
-    if filtered and not _accepted(
-        spec, pods, users_file, {"tables", "uncompress_events"}, lambda node: node.supports_filters
-    ):
-        unsupported |= filtered
-    if copiers and not _accepted(spec, pods, users_file, {"keep_table_ids"}, lambda node: node.supports_keep_table_ids):
-        unsupported |= copiers
-    return frozenset(unsupported)
-
-
-def _accepted(
-    spec: Spec, pods: Sequence[PodView], users_file: str, keys: set[str], is_supported_by: Callable[[NodeView], bool]
-) -> bool:
-    """Return whether all nodes accept these `keys` of a user.
-
-    A node of an earlier release would keep its previous users, and would not start again. While no node of some image
-    responds, the last answer stands.
-    """
-    nodes = [(pod.image, is_supported_by(pod.node)) for pod in pods if pod.node is not None]
-    if not all(supports for _, supports in nodes):
-        return False
-    if {pod.image for pod in pods} <= {image for image, _ in nodes} and (pods or spec.image is None):
-        return True
-    try:
-        items = yaml.load(users_file, yaml.CSafeLoader)
-    except yaml.YAMLError, ValueError:
-        return False
-    return isinstance(items, list) and any(isinstance(item, dict) and item.keys() & keys for item in items)
-
-
-def filter_problems(
-    access: Access, passwords: Mapping[str, str], *, unsupported: Collection[str], mounted: bool
-) -> Iterator[Problem]:
+def filter_problems(access: Access, passwords: Mapping[str, str], *, mounted: bool) -> Iterator[Problem]:
     """Report the filters that are not in force. `mounted`: every pod has the users file."""
     exposed = [user.name for user in access.users if user.tables is not None and user.name in passwords]
     if exposed and not mounted:
         summary = f"pods that have not restarted with access.users yet send all tables to {', '.join(exposed)}"
         advice = f"in the users Secret, rename the key {exposed[0]} to .{exposed[0]}"
         yield Problem("FilterNotInForce", summary, advice=advice)
-    if unsupported:
-        names = ", ".join(user.name for user in access.users if user.name in unsupported)
-        summary = f"{names} can read nothing until all nodes report that they support the settings in access.users"
-        yield Problem("FiltersUnsupported", summary, advice="update the pods to this release")

@@ -58,7 +58,7 @@ class ArchiveView:
 
 @dataclass(frozen=True, slots=True)
 class ConfigView:
-    """The configuration file of a node that reloads it."""
+    """A node's configuration file."""
 
     sha256: str  # of the file that is in effect; empty while the node starts
     error: str | None = None  # why a newer file was refused
@@ -80,7 +80,7 @@ class ServerView:
     """A managed database server."""
 
     server: str
-    may_be_empty: bool | None  # None if not reported
+    may_be_empty: bool
     unfinished: bool  # whether a command is changing its data, or was interrupted
     role: str = "candidate"  # or source, or former source
     state: str = "up"
@@ -191,8 +191,7 @@ class NodeView:
     health: tuple[str, str] | None = None
     """The cluster's health (healthy, degraded or down) and its summary; None if not reported."""
     version: str | None = None  # node's Kingbus version
-    cluster: str = ""
-    """The id of the cluster that its data directory belongs to. Release 0.1.0 does not report it."""
+    cluster: str = ""  # id of the cluster that its data directory belongs to
     incarnation: str = ""  # incarnation of its data directory
     empty: bool = False  # whether the data directory has never belonged to a cluster
     last_index: int = 0  # last entry in its log
@@ -201,19 +200,13 @@ class NodeView:
     copied: int = 0  # bytes copied so far, while the node copies the log
     changing_members: bool = False  # whether `members` has an uncommitted change, which may still be rolled back
     awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
-    supports_filters: bool = False
-    supports_keep_table_ids: bool = False
-    supports_placement: bool = False  # and ``host_down_after``
-    supports_purge: bool = False
-    config: ConfigView | None = None  # None for an earlier release, which reads its file only when it starts
+    config: ConfigView = ConfigView("")
     servers: tuple[ServerView, ...] = ()
-    ignores_reads: bool = False  # it manages servers, but is of a release that does not route reads
     source_change: SourceChangeView | None = None
     failover_obstacle: str | None = None  # why the source, which has failed, is not being replaced
     rejoins: tuple[RejoinView, ...] = ()
-    saved_errant: tuple[SavedErrantView, ...] | None = None  # those not dismissed; None if not reported
-    placement: Placement | None = None  # None if not reported
-    supports_standby: bool = False
+    saved_errant: tuple[SavedErrantView, ...] = ()  # those not dismissed
+    placement: Placement | None = None  # only a leader reports it
     is_standby: bool = False  # of an empty node: whether its file would make a new cluster one
     standby: Standby | None = None
     takeover: Takeover | None = None
@@ -304,7 +297,6 @@ class Observed:
     """Whether the Secret of ``source.credentialsSecretRef`` has publicKey; None if it does not exist."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` names a reserved account, lacks its password, or is not mounted by every pod yet."""
-    unsupported_users: frozenset[str] = frozenset()  # users with a setting that some node would reject
     dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
     lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
     is_isolated: bool = False  # whether another NetworkPolicy limits the nodes' ingress; read only in the mode Auto

@@ -37,7 +37,7 @@ class PlacementReport:
 
 
 def report_places(cluster: Cluster, observed: Observed, view: Quorum | None) -> Iterator[ReportPlaces]:
-    """Send the pods' places to a leader that shows other ones. A leader of an earlier release shows none."""
+    """Send the pods' places to a leader that shows other ones."""
     places = pod_places(cluster, observed)
     if view is not None and view.node.placement is not None and _is_outdated(view.node.placement, places):
         yield ReportPlaces(places)
@@ -83,12 +83,8 @@ def _is_outdated(placement: Placement, places: Mapping[str, Place]) -> bool:
 
 def placement_report(cluster: Cluster, observed: Observed, view: Quorum | None) -> PlacementReport:
     """Return the leader's judgement of the placement, or else the reason why there is none."""
-    if view is None:
+    if view is None or (placement := view.node.placement) is None:
         return PlacementReport(Condition(SURVIVES_HOST_LOSS, None, "NoLeader", "no leader reports the placement"))
-    placement = view.node.placement
-    if placement is None:
-        text = "the leader is of an earlier release, which does not report the placement"
-        return PlacementReport(Condition(SURVIVES_HOST_LOSS, None, "EarlierRelease", text))
     places = pod_places(cluster, observed)
     if _is_outdated(placement, places):
         text = f"the leader does not know yet where the pods run: {_describe_hosts(observed)}"

@@ -55,7 +55,6 @@ from kingbus_operator.planning.changed_options import variables_to_accept, with_
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
 from kingbus_operator.planning.initial_placement import with_initial_placement
-from kingbus_operator.planning.newer_settings import nodes_accept, without_unknown_settings
 from kingbus_operator.planning.observed import (
     ClaimView,
     Desired,
@@ -66,16 +65,17 @@ from kingbus_operator.planning.observed import (
     number,
     pod_annotation,
 )
+from kingbus_operator.planning.old_nodes import old_nodes_problem
 from kingbus_operator.planning.placement import report_places
 from kingbus_operator.planning.quorum import Quorum, quorum
-from kingbus_operator.planning.reads import empty_stale_read_service, read_name_problems
+from kingbus_operator.planning.reads import read_name_problems
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.server_pods import describe_server_pods
 from kingbus_operator.planning.server_updates import ClusterState, ServerUpdate, plan_server_update
 from kingbus_operator.planning.servers import comparison_problems, has_working_source
 from kingbus_operator.planning.sizing import pods_wanted, target_size
 from kingbus_operator.planning.spread import keeps_one_pod_per_host
-from kingbus_operator.planning.standby import is_standby, removed_problem, unsupported_problems
+from kingbus_operator.planning.standby import is_standby, removed_problem
 from kingbus_operator.planning.steps import due_steps
 from kingbus_operator.planning.unlisted_source import is_handing_over, unlisted_source, unlisted_source_problem
 from kingbus_operator.planning.updates import current_release, delay_reason, has_template, with_live_template
@@ -139,6 +139,8 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     if desired.cluster.spec.paused:
         return _plan_while_paused(desired, observed)
     view = quorum(observed)
+    if (refusal := old_nodes_problem(desired, observed)) is not None:
+        return Plan(_service_repairs(desired, observed, view), problems=(refusal,))
     unlisted = None if view is None else unlisted_source(desired.cluster.spec.source, view.node)
     if unlisted is not None and unlisted in _live_configuration(desired, observed):  # the pods' file still lists it
         return _plan_to_keep_source(desired, observed, view, unlisted)
@@ -205,7 +207,6 @@ def _plan_changes(
         *_delete_unused(desired, observed, wanted.manifests),
         *observed.stalled_backup_jobs,
         *_repair_leader_service(desired, observed, view),
-        *empty_stale_read_service(inputs, observed, view),
         *describe_server_pods(inputs, observed),
         *report_places(desired.cluster, observed, view),
         *mark_volumes(observed),
@@ -229,7 +230,6 @@ def _plan_changes(
         *reload_problems(reloading),
         *read_name_problems(inputs),
         *_read_token_problems(inputs),
-        *unsupported_problems(desired.cluster.spec.source, observed),
         *servers.problems,
         *comparison_problems(None if view is None else view.node),
     ]
@@ -322,7 +322,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
     size = dig(observed.statefulset, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage")
     cluster = with_changed_options_accepted(with_initial_placement(desired.cluster, observed), observed)
     return Inputs(
-        cluster=without_unknown_settings(cluster, observed, live),
+        cluster=cluster,
         image=desired.image,
         replicas=pods,
         certificates=desired.certificates,
@@ -332,7 +332,6 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         source_certificate=_secret_has_key(observed.source_certificate, "source-tls/tls.crt", live),
         source_key=_secret_has_key(observed.source_key, "source/publicKey", live),
         query_as_disabled=observed.query_as_disabled,
-        unsupported_users=observed.unsupported_users,
         dotted_users=observed.dotted_users,
         lost_filters=observed.lost_filters,
         is_isolated=observed.is_isolated,
@@ -345,7 +344,6 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         read_token_name_taken=_is_read_token_name_taken(desired, observed),
         one_pod_per_host=keeps_one_pod_per_host(desired.cluster.spec, observed),
         standby_certificate=_secret_has_key(observed.standby_certificate, "standby-tls/tls.crt", live),
-        nodes_accept_standby=nodes_accept("standby", desired.cluster, observed, live),
         is_standby=desired.cluster.spec.source.standby is not None and is_standby(observed) is not False,
     )
 
@@ -366,7 +364,7 @@ def _read_token_problems(inputs: Inputs) -> Iterator[Problem]:
 
 
 def _is_read_name_taken(desired: Desired, observed: Observed) -> bool:
-    """Return whether ``<name>-read`` has another owner. Earlier releases allowed that, so it blocks nothing else."""
+    """Return whether ``<name>-read`` has another owner. No pod needs it, so that blocks nothing else."""
     name = Names(desired.cluster.name, desired.cluster.namespace).read
     return not all(may_write(desired, observed.objects.get((kind, name))) for kind in ("Service", "EndpointSlice"))
 

@@ -4,18 +4,6 @@ from collections.abc import Iterator
 
 from kingbus_node.util.problems import Problem
 from kingbus_operator.build.common import Inputs
-from kingbus_operator.planning.actions import Action, EmptyReadService
-from kingbus_operator.planning.observed import Observed, dig
-from kingbus_operator.planning.quorum import Quorum
-
-
-def empty_stale_read_service(inputs: Inputs, observed: Observed, view: Quorum | None) -> Iterator[Action]:
-    """Remove the addresses under a leader of an earlier release, which would not notice that a server is empty."""
-    live = observed.objects.get(("EndpointSlice", inputs.names.read))
-    leader = None if view is None else observed.pod(view.leader)
-    is_stale = leader is not None and leader.node is not None and leader.node.ignores_reads
-    if is_stale and not inputs.read_name_taken and dig(live, "endpoints"):
-        yield EmptyReadService(inputs.names.read, str(dig(live, "metadata", "resourceVersion")))
 
 
 def read_name_problems(inputs: Inputs) -> Iterator[Problem]:

@@ -29,7 +29,7 @@ def rejoin_status(source: Source, leader: NodeView | None, current: Json) -> Jso
     saved = dig_list(current, "savedErrant")
     if leader is not None:
         rejoins |= {rejoin.server: _rejoin(rejoin) for rejoin in leader.rejoins}
-        saved = saved if leader.saved_errant is None else [*map(_saved, leader.saved_errant)]
+        saved = [*map(_saved, leader.saved_errant)]
     listed = [item for server, item in sorted(rejoins.items()) if server in servers]
     return {"rejoins": listed or None, "savedErrant": saved or None}
 

@@ -1,7 +1,7 @@
 """Brings the settings that nodes reload, such as the failover candidates, to running pods.
 
-Such a change gives a new pod template like any other, because nodes of earlier releases need a restart for it. A pod
-whose node has loaded the new file gets the new template's digests instead, and so counts as up to date.
+Such a change gives a new pod template like any other. A pod whose node has loaded the new file gets the new template's
+digests, and so counts as up to date without a restart.
 """
 
 import hashlib
@@ -30,7 +30,6 @@ def reloading_pods(observed: Observed, statefulset: Json) -> list[PodView]:
         for pod in observed.pods
         if pod.template != template and not pod.terminating and not observed.restart_requested(pod)
         if pod.restart_digest is not None and pod.restart_digest == restart
-        if pod.node is None or pod.node.config is not None
     ]
 
 
@@ -45,7 +44,7 @@ def reload_actions(
     wanted = hashlib.sha256(str(dig(configmap, "data", FILE)).encode()).hexdigest()
     names = TEMPLATE_ANNOTATION, SPEC_ANNOTATION, CONFIG_ANNOTATION
     for pod in pods:
-        if pod.node is None or pod.node.config is None:
+        if pod.node is None:
             continue
         if pod.node.config.sha256 == wanted:
             yield AnnotatePod(pod.name, pod.uid, {name: str(pod_annotation(statefulset, name)) for name in names})
@@ -55,6 +54,6 @@ def reload_actions(
 
 def reload_problems(pods: Sequence[PodView]) -> Iterator[Problem]:
     for pod in pods:
-        if pod.node is not None and pod.node.config is not None and pod.node.config.error:
+        if pod.node is not None and pod.node.config.error:
             summary = f"pod {pod.name} keeps its previous configuration"
             yield Problem("ConfigurationRefused", summary, cause=pod.node.config.error, advice="Correct spec.source")

@@ -19,6 +19,7 @@ from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.conditions import Condition, stored_conditions
 from kingbus_operator.planning.observed import Desired, NodeView, Observed
+from kingbus_operator.planning.old_nodes import NODES_TOO_OLD
 from kingbus_operator.planning.servers import has_working_source, is_source_failing
 from kingbus_operator.planning.standby import STANDBY
 
@@ -33,6 +34,7 @@ _LASTING_PROBLEMS: Final = frozenset(
         "ForeignArchive",
         "MajorityLost",
         "NameTaken",
+        NODES_TOO_OLD,
         "QueryAsAccountReserved",
         "ServerUpdateFailed",
         "SeveralClusters",

@@ -33,13 +33,6 @@ def may_bootstrap(source: Source, observed: Observed) -> bool:
     return all(pod.node.is_standby == is_wanted for pod in observed.pods if pod.node is not None)
 
 
-def unsupported_problems(source: Source, observed: Observed) -> Iterator[Problem]:
-    earlier = [pod.name for pod in observed.pods if pod.node is not None and not pod.node.supports_standby]
-    if source.standby is not None and earlier:
-        summary = f"source.standby has no effect, because an earlier release of Kingbus runs in {', '.join(earlier)}"
-        yield Problem("StandbyUnsupported", summary, advice="Remove spec.image, or name the operator's image there")
-
-
 def removed_problem() -> Problem:
     summary = "the cluster is a standby, but the spec has no source.standby, so the cluster keeps its settings"
     advice = Message("Put the section back. It can be removed after ", suggest("source take-over"))

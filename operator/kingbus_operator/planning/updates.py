@@ -63,9 +63,14 @@ def delay_reason(desired: Desired, observed: Observed) -> str | None:
         why = "for other clusters to finish updating"
     else:
         return None
-    approval = shlex.quote(f"{APPROVED_ANNOTATION}={release}")
-    command = f"kubectl annotate --overwrite {PLURAL} {cluster.name} -n {cluster.namespace} {approval}"
-    return f"the update to {release} is waiting {why}; to start it now, run `{command}`"
+    return f"the update to {release} is waiting {why}; to start it now, run `{approval_command(desired)}`"
+
+
+def approval_command(desired: Desired) -> str:
+    """Return the command after which no window, approval or other cluster delays the update."""
+    cluster = desired.cluster
+    approval = shlex.quote(f"{APPROVED_ANNOTATION}={desired.image}")
+    return f"kubectl annotate --overwrite {PLURAL} {cluster.name} -n {cluster.namespace} {approval}"
 
 
 def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json:

@@ -28,7 +28,6 @@ from kingbus_operator.planning.actions import (
     DeleteBackupJob,
     DeleteObject,
     DescribeServerPods,
-    EmptyReadService,
     Event,
     ExpandVolume,
     LabelPod,
@@ -97,11 +96,6 @@ class Actor:
             case PointLeaderService(pod, term, version):
                 await self._point_service(pod, term, version)
                 return Event("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
-            case EmptyReadService(name, version):
-                emptied: Json = {"metadata": {"resourceVersion": version}, "endpoints": []}
-                await self._api.merge_patch("EndpointSlice", namespace, name, emptied)
-                text = f"Service {name} leads to no server, because the leader's release does not route reads"
-                return Event("Warning", "ReadServiceEmptied", text)
             case DescribeServerPods(name, pods):
                 described: Json = {"metadata": {"annotations": {PODS_ANNOTATION: pods}}}
                 await self._api.merge_patch("EndpointSlice", namespace, name, described)

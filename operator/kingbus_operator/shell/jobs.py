@@ -3,7 +3,7 @@
 from datetime import datetime
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.actions import DeleteBackupJob
 from kingbus_operator.planning.backup_jobs import stall_reason
 from kingbus_operator.planning.observed import JobView, dig, dig_list
@@ -26,12 +26,7 @@ async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: dat
         uid = str(dig(reference, "uid"))
         # Pods first: one that is gone by now has been counted in the job's status.
         pods = await api.list("Pod", namespace, {_JOB_LABEL: uid})
-        try:
-            job = await api.get("Job", namespace, name)
-        except ApiError as error:
-            if error.status != 403:
-                raise
-            return []  # a role written for an earlier release lacks this permission
+        job = await api.get("Job", namespace, name)
         if job is None or dig(job, "metadata", "ownerReferences", 0, "uid") != dig(cron_job, "metadata", "uid"):
             continue
         if reason := stall_reason(job, pods, now):

@@ -36,7 +36,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import DeleteBackupJob
-from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, lost_filters, unsupported_users
+from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, lost_filters
 from kingbus_operator.planning.observed import (
     ZONE_LABEL,
     ClaimView,
@@ -100,7 +100,6 @@ async def observe(
     access = cluster.spec.access
     passwords = _passwords(cluster, named_secrets)
     query_problems = _query_as_problems(cluster, named_secrets)
-    unsupported = unsupported_users(cluster.spec, pods, admin.get(USERS, ""))
     mounted = all(USERS in _projected_paths(body) for body in pod_bodies)
     lost = lost_filters(cluster, passwords)
     source = cluster.spec.source
@@ -120,7 +119,7 @@ async def observe(
             *lost.values(),
             *_secret_problems(cluster, named_secrets, kinds),
             *(() if has_own_source else _missing(cluster, _standby_secrets(cluster), named_secrets)),
-            *filter_problems(access, passwords, unsupported=unsupported, mounted=mounted),
+            *filter_problems(access, passwords, mounted=mounted),
             *query_problems.values(),
             *unavailable.values(),
             *await refused_pods(api, statefulset, pod_bodies),
@@ -130,7 +129,6 @@ async def observe(
         standby_certificate=source.standby is not None and _has_client_certificate(source.standby.tls, named_secrets),
         source_key=_secret_has_keys(named_secrets, cluster.spec.source.credentials_secret_ref, PUBLIC_KEY),
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, pod_bodies),
-        unsupported_users=unsupported,
         dotted_users=dotted_users(access, passwords),
         lost_filters=frozenset(lost),
         is_isolated=await is_isolated(api, cluster, pod_bodies),
@@ -211,8 +209,6 @@ async def _get(
     try:
         return (kind, name), await api.get(kind, cluster.namespace, name)
     except ApiError as error:
-        if (kind, error.status) == ("CronJob", 403) and cluster.spec.backups is None:
-            return (kind, name), None  # a role written for an earlier release lacks this permission
         if kind not in OPTIONAL or error.status != 500:
             raise
         summary = f"the API server cannot read {kind}s, so this cluster's {kind} is left unchanged"

@@ -1,12 +1,11 @@
 """Finds out why a StatefulSet lacks pods. Its controller reports that only in Events, and not in the status."""
 
 from collections.abc import Sequence
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.util.problems import Problem
 from kingbus_operator.api.types import Json
-from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig, number
 
 _MAX_MESSAGE_LENGTH: Final = 1000
@@ -18,12 +17,7 @@ async def refused_pods(api: Api, statefulset: Json | None, pods: Sequence[Json])
         return []
     namespace = str(dig(statefulset, "metadata", "namespace"))
     fields = {"involvedObject.uid": str(dig(statefulset, "metadata", "uid")), "reason": "FailedCreate"}
-    try:
-        events = await api.list("Event", namespace, fields=fields)
-    except ApiError as error:
-        if error.status != HTTPStatus.FORBIDDEN:  # a role that was written for an earlier release lacks the permission
-            raise
-        return []
+    events = await api.list("Event", namespace, fields=fields)
     last = max(events, key=_time_of, default=None)
     if last is None or any(str(dig(pod, "metadata", "creationTimestamp")) > _time_of(last) for pod in pods):
         return []

@@ -7,6 +7,7 @@ incarnation; a second voter is promoted only together with a third; the leader r
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from kingbus_node import __version__
 from kingbus_operator.planning.observed import MemberView, NodeView, SourceView
 
 
@@ -83,7 +84,8 @@ class FakeRafts:
         """Return a node's status."""
         raft = self.cluster_of(disk)
         if raft is None:
-            return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.incarnation), empty=True)
+            incarnation = str(disk.incarnation)
+            return NodeView("learner", 0, None, quorum=False, version=__version__, incarnation=incarnation, empty=True)
         live, member = self.live_members(raft), raft.members.get(pod)
         roles = {name: "follower" if found.is_voter else "learner" for name, found in raft.members.items()}
         roles |= {raft.leader: "leader"} if raft.leader is not None else {}
@@ -104,11 +106,7 @@ class FakeRafts:
             last_index=disk.index,
             last_term=disk.term,
             awaited_voters=raft.expected_voters,
-            supports_filters=True,
-            supports_keep_table_ids=True,
-            supports_placement=True,
-            supports_purge=True,
-            supports_standby=True,
+            version=__version__,
         )
 
     # Commands. They raise RefusedError.

@@ -25,7 +25,7 @@ class FailoverCluster:
     """`report` has the fields of the leader's status that concern failover, as its admin API gives them."""
 
     def __init__(self):
-        self.world = Model(desired(source=source_spec("db2")), reloads=True)
+        self.world = Model(desired(source=source_spec("db2")))
         self.world.settle()
         self.route(["192.0.2.1"])
         self.report = {

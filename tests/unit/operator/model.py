@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 
 from support.kube.fake_raft import Disk, FakeRaft, FakeRafts, RefusedError
 
+from kingbus_node import __version__
 from kingbus_operator.api.types import Cluster, Json, Spec
 from kingbus_operator.build.common import (
     CLUSTER_LABEL,
@@ -110,8 +111,9 @@ class Pod:
     has_run: bool = False
     restart_digest: str | None = None
     restarted_at: str | None = None
-    config: ConfigView | None = None
-    """The file that its node has loaded, if it can reload."""
+    config: ConfigView = field(default_factory=lambda: ConfigView(""))
+    """The file that its node has loaded."""
+    version: str | None = __version__
     host: str = ""
     needs_own_host: bool = False
 
@@ -164,10 +166,6 @@ class Model:
     """Ordinals of the pods that cannot be scheduled."""
     no_source: set[str] = field(default_factory=set)
     """Templates whose pods receive nothing from the source when they lead, as with a wrong password."""
-    reloads: bool = False
-    """Whether the nodes reload their file, unlike those of earlier releases."""
-    earlier_nodes: set[int] = field(default_factory=set)
-    """The ordinals of the nodes whose release knows no placement."""
     hosts: tuple[str, ...] = ("host-a",)
     """The hosts on which pods are scheduled."""
     history: list[Action] = field(default_factory=list)
@@ -238,9 +236,8 @@ class Model:
     def _node_view(self, ordinal: int) -> NodeView:
         source = SourceView("db:3306", "connected", configured=self.endpoints, settings=dict(self.settings))
         view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
-        is_current = ordinal not in self.earlier_nodes
-        view = replace(view, supports_placement=is_current, supports_purge=is_current, supports_standby=is_current)
-        return replace(view, ready=self.pods[ordinal].ready, config=self.pods[ordinal].config)
+        pod = self.pods[ordinal]
+        return replace(view, ready=pod.ready, config=pod.config, version=pod.version)
 
     def _reachable(self) -> Mapping[str, Disk]:
         alive = {name(ordinal): self.claims[ordinal].incarnation for ordinal, pod in self.pods.items() if pod.alive}
@@ -462,9 +459,8 @@ class Model:
 
     def refresh(self, pod: Pod) -> None:
         """Give a pod the ConfigMap's current file."""
-        if self.reloads:
-            text = dig(self.objects["ConfigMap", f"{NAME}-config"], "data", "kingbus.yaml")
-            pod.config = ConfigView(hashlib.sha256(str(text).encode()).hexdigest())
+        text = dig(self.objects["ConfigMap", f"{NAME}-config"], "data", "kingbus.yaml")
+        pod.config = ConfigView(hashlib.sha256(str(text).encode()).hexdigest())
 
     def kubelet(self, ordinal: int) -> None:
         """Start a pod if it has its volume, or make a started pod ready if it belongs to a quorum."""

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 import pytest
 from support.commands import run
 from unit.operator.builders import built, inputs
-from unit.operator.fake_api import FakeApi, observe_objects
 from unit.operator.model import running
 from unit.operator.specs import ARCHIVE, BACKUPS
 from unit.operator.statuses import status_of, with_archive
@@ -15,7 +14,6 @@ from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_operator.api.status import Status
 from kingbus_operator.build.common import selector
 from kingbus_operator.build.objects import objects
-from kingbus_operator.kube.client import ApiError
 from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.backup_jobs import stall_reason
 from kingbus_operator.planning.observed import ArchiveView, dig
@@ -178,20 +176,6 @@ def pod(phase, created=LONG_AGO, deleted=None, **status):
 def test_only_a_job_that_waits_is_stalled_however_old_it_is(status, pods, reason):
     found = stall_reason({"status": {"startTime": LONG_AGO, **status}}, pods, datetime(2026, 1, 10, tzinfo=UTC))
     assert found is None if reason is None else found.endswith(reason)
-
-
-def test_only_a_cluster_with_backups_needs_the_permission_for_cron_jobs(monkeypatch):
-    get = FakeApi.get
-
-    async def forbidding(api, kind, *arguments):
-        if kind == "CronJob":
-            raise ApiError(403, "Forbidden", "cronjobs.batch is forbidden")
-        return await get(api, kind, *arguments)
-
-    monkeypatch.setattr(FakeApi, "get", forbidding)
-    assert observe_objects({}, inputs(archive=ARCHIVE).cluster).observed.objects == {}
-    with pytest.raises(ApiError):
-        observe_objects({}, inputs(archive={**ARCHIVE, "backups": BACKUPS}).cluster)
 
 
 def test_last_backup_is_shown_kept_without_leader_and_dropped_when_deleted():

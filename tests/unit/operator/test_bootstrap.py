@@ -616,7 +616,9 @@ def test_volume_copies_from_another_namespace_are_recognized() -> None:
         assert pod.node is not None
         members = [{"name": name(o), "address": there[o], "role": "follower", "connected": True} for o in range(3)]
         status: Json = {"role": "candidate", "cluster_id": pod.node.cluster, "last_index": 9, "members": members}
-        return replace(pod, node=node_view(status, {}, f"{pod.name}.{NAME}-nodes.default.svc"))
+        return replace(
+            pod, node=node_view(status | {"version": pod.node.version}, {}, f"{pod.name}.{NAME}-nodes.default.svc")
+        )
 
     (problem,) = plan(world.wanted, replace(seen, pods=[copied(pod) for pod in seen.pods])).problems
     assert problem.code == "CopiesOfAnotherCluster"

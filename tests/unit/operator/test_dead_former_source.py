@@ -21,7 +21,7 @@ def source(endpoint, *candidates):
 
 
 def test_retiring_dead_former_source_restarts_no_pod_and_switches_nothing():
-    world = Degraded(desired(replicas=3, source=source("db", "db2", "db3")), reloads=True)
+    world = Degraded(desired(replicas=3, source=source("db", "db2", "db3")))
     world.settle()
     world.endpoints = ("db2:3306",)
     world.history.clear()

@@ -106,7 +106,6 @@ def test_changed_settings_replace_a_pending_job_but_not_a_running_one(operator):
     ("empty", "changes", "reason"),
     [
         (["db2"], {"source": "stopped"}, "Waiting"),
-        (["db2"], {"may_be_empty": None}, "EarlierRelease"),
         ([], {"state": "down"}, "ServerUnreachable"),
         ([], {"reported": ("db", "db2")}, "ServerUnreachable"),  # the leader does not know of db3 yet
         ([], {"source": "stopped"}, "NoSource"),  # as while the cluster waits for a restore

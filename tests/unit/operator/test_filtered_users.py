@@ -15,10 +15,7 @@ from kingbus_node.serve.users import load_users
 from kingbus_operator.api.types import GTID_PATTERN, TABLE_PATTERN
 from kingbus_operator.build.configmap import USERS, users_file
 from kingbus_operator.build.statefulset import pod_template
-from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import Apply
-from kingbus_operator.planning.filtered_users import unsupported_users
-from kingbus_operator.planning.observed import PodView
 from kingbus_operator.planning.plan import plan
 from kingbus_operator.shell.observe import secret_values
 
@@ -63,7 +60,7 @@ def test_node_reads_the_filter(tmp_path, key):
     assert (logins(tmp_path, {USERS: text, **passwords}), problems) == ({"reader": None, "cdc": expected}, [])
     reader, cdc = yaml.safe_load(text)
     assert cdc["uncompress_events"] is True
-    assert not reader.keys() & {"tables", "uncompress_events"}, "older nodes reject the keys"
+    assert not reader.keys() & {"tables", "uncompress_events"}
 
 
 @pytest.mark.parametrize("listed", [None, [READER], [READER, {"name": "cdc"}], [READER, CDC | {"name": "dcd"}]])
@@ -118,7 +115,7 @@ def test_filter_option_is_written_only_if_not_the_nodes_default(tmp_path, field,
     default = getattr(TableFilter(("a.*",)), key)
     expected = default if given is None else given
     text = users_file(with_users({"name": "cdc", "tables": {"include": ["a.*"], field: given}}))
-    assert (key in text) is (expected is not default), "older nodes reject the key"
+    assert (key in text) is (expected is not default)
     assert getattr(logins(tmp_path, {USERS: text, "cdc": "x"})["cdc"], key) is expected
 
 
@@ -126,48 +123,11 @@ def test_changing_a_filter_restarts_no_pod():
     assert pod_template(with_users({"name": "cdc"})) == pod_template(with_users(CDC))
 
 
-def test_user_can_read_nothing_until_nodes_of_another_image_support_filters():
-    text, problems = reconcile(with_users(READER, CDC, image="kingbus:other"), {"reader": "a", "cdc": "b"})
-    reader, cdc = yaml.safe_load(text)
-    assert reader["privileges"]
-    assert cdc == {"user": "cdc", "password_file": "cdc", "privileges": [], "require_tls": False}
-    assert problems == ["FiltersUnsupported"]
-
-
-@pytest.mark.parametrize(
-    ("nodes", "before", "supported"),
-    [
-        ([("new", True), ("new", None)], False, True),
-        ([("new", True), ("old", False)], True, False),
-        ([("new", True), ("old", None)], False, False),
-        ([("new", True), ("newer", None)], True, True),
-        ([("new", None)], True, True),
-    ],
-)
-@pytest.mark.parametrize(("user", "field"), [(CDC, "supports_filters"), (COPIER, "supports_keep_table_ids")])
-def test_setting_needs_every_image_to_support_it(user, field, nodes, before, supported):
-    wanted = with_users(READER, user)
-    names = frozenset([user["name"]])
-    views = {None: None, False: node_view({}, {}), True: node_view({field: True}, {})}
-    pods = [PodView(f"orders-{n}", n, "", image=image, node=views[answer]) for n, (image, answer) in enumerate(nodes)]
-    written = users_file(replace(wanted, unsupported_users=frozenset() if before else names))
-    assert unsupported_users(wanted.cluster.spec, pods, written) == (set() if supported else names)
-
-
-def test_node_without_keep_table_ids_still_serves_filtered_users():
-    wanted = with_users(CDC, COPIER)
-    pods = [PodView("orders-0", 0, "", image="old", node=node_view({"supports_filters": True}, {}))]
-    unsupported = unsupported_users(wanted.cluster.spec, pods, "")
-    cdc, copier = yaml.safe_load(users_file(replace(wanted, unsupported_users=unsupported)))
-    assert cdc["privileges"]
-    assert copier == {"user": "copier", "password_file": "copier", "privileges": [], "require_tls": False}
-
-
 @pytest.mark.parametrize("given", [None, False, True])
 def test_keep_table_ids_is_written_only_if_set_and_restarts_no_pod(tmp_path, given):
     wanted = with_users(COPIER | {"keepTableIds": given})
     text, problems = reconcile(wanted, {"copier": "x"})
-    assert ("keep_table_ids" in text) is bool(given), "older nodes reject the key"
+    assert ("keep_table_ids" in text) is bool(given)
     assert (logins(tmp_path, {USERS: text, "copier": "x"}), problems) == ({"copier": None}, [])
     assert load_users(tmp_path)[0]["copier"].keep_table_ids is bool(given)
     assert pod_template(wanted) == pod_template(with_users({"name": "copier"}))

@@ -1,4 +1,4 @@
-"""The operator reads the status of any release, and a malformed field costs only that field."""
+"""The operator reads the nodes' status, where a malformed field costs only that field."""
 
 import json
 import math
@@ -30,7 +30,7 @@ def test_valid_response_is_decoded_as_by_the_nodes_own_client():
 def test_malformed_field_counts_as_not_reported(field):
     malformed = node_view(RESPONSE | {field: 1.5}, {})
     missing = node_view({key: value for key, value in RESPONSE.items() if key != field}, {})
-    assert replace(malformed, saved_errant=None) == replace(missing, saved_errant=None)
+    assert malformed == missing
     assert (malformed.term, malformed.members) == (STATUS.term, node_view(RESPONSE, {}).members)
 
 

@@ -115,13 +115,6 @@ def test_pod_that_is_gone_loses_its_place():
     assert condition(cluster.status(), "SurvivesHostLoss")["reason"] == "HostsUnknown"
 
 
-def test_leader_of_an_earlier_release_is_sent_nothing():
-    world = Model(desired())
-    world.settle()
-    assert world.actions(ReportPlaces) == []
-    assert condition(status_of(world), "SurvivesHostLoss")["reason"] == "EarlierRelease"
-
-
 def test_server_has_a_place_only_if_its_name_leads_to_one_pod():
     world = Model(desired())
     services = [

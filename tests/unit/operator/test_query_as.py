@@ -38,7 +38,7 @@ def with_users(*users, **changes):
 def test_the_users_file_names_the_account_and_the_mounted_password():
     given = with_users(READER, cdc())
     reader, tool = yaml.safe_load(users_file(given))
-    assert "query_as" not in reader, "older nodes reject the key"
+    assert "query_as" not in reader
     assert tool["query_as"] == {"user": "cdc-at-source", "password_file": ".query-as/cdc"}
     (volume,) = [one for one in dig(pod_template(given), "spec", "volumes") if one["name"] == "users"]
     mounted = {"name": "orders-cdc", "items": [{"key": "password", "path": ".query-as/cdc"}], "optional": True}

@@ -31,12 +31,10 @@ def emitted(*leaders):
     return found
 
 
-def test_rewind_is_reported_once_through_elections_and_leaders_of_earlier_releases():
+def test_rewind_is_reported_once_through_elections():
     done, archived = leader("rewound", saved=[SAVED]), leader("rewound", saved=[SAVED | {"archive": "s3://b/7"}])
     dismissed = leader("rewound", saved=[SAVED | {"dismissed": True}])
-    assert emitted(
-        leader("waiting"), leader("running", saved=[SAVED]), done, None, node_view({}, {}), archived, dismissed
-    ) == [
+    assert emitted(leader("waiting"), leader("running", saved=[SAVED]), done, None, archived, dismissed) == [
         (
             "Warning ErrantTransactionsSaved: saved 2 errant transactions of db:3306 on the volumes of orders-0, "
             "orders-1: run `kubectl kingbus source errant fetch 7`"

@@ -1,4 +1,4 @@
-"""Pods get a change of the failover settings by a reload if their nodes can, and otherwise by a restart."""
+"""Pods get a change of the failover settings by a reload, unless it changes the pods themselves."""
 
 from dataclasses import asdict, replace
 
@@ -23,8 +23,8 @@ KEY = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----"
 ADDED = source(others={"publicKeys": [KEY]}, candidates=[{"host": "db2"}, {"host": "db3"}], revision=1)
 
 
-def changed(after, before=None, *, reloads=True):
-    world = Model(desired(source=before or source()), reloads=reloads)
+def changed(after, before=None):
+    world = Model(desired(source=before or source()))
     world.settle()
     world.history.clear()
     world.change(source=spec(source=after).source)
@@ -32,35 +32,26 @@ def changed(after, before=None, *, reloads=True):
 
 
 @pytest.mark.parametrize(
-    ("after", "reloads", "restarts"),
+    ("after", "restarts"),
     [
-        (ADDED, True, 0),
-        (ADDED, False, 3),
-        (source(mode="Automatic", after="5s", stalledAfter="1m", rejoin="Rewind"), True, 0),
-        (source(crashedAfter="1s"), True, 0),
-        (source(candidates=[{"host": "db2", "priority": 1, "manualOnly": True}]), True, 0),
-        (source(candidates=[], revision=1), True, 0),
-        (source(revision=1), False, 0),
-        (source(adminSecretRef={"name": "admin"}), True, 3),
-        (source(mode="Off"), True, 3),
-        (source(mode="Off", keepService=True, candidates=[], others={"semiSync": False}), True, 0),
-        (ADDED | {"acknowledge": "Always"}, True, 3),
+        (ADDED, 0),
+        (source(mode="Automatic", after="5s", stalledAfter="1m", rejoin="Rewind"), 0),
+        (source(crashedAfter="1s"), 0),
+        (source(candidates=[{"host": "db2", "priority": 1, "manualOnly": True}]), 0),
+        (source(candidates=[], revision=1), 0),
+        (source(revision=1), 0),
+        (source(adminSecretRef={"name": "admin"}), 3),
+        (source(mode="Off"), 3),
+        (source(mode="Off", keepService=True, candidates=[], others={"semiSync": False}), 0),
+        (ADDED | {"acknowledge": "Always"}, 3),
     ],
 )
-def test_pods_restart_only_if_their_nodes_cannot_reload_the_change(after, reloads, restarts):
-    world = changed(after, reloads=reloads)
+def test_pods_restart_only_if_their_nodes_cannot_reload_the_change(after, restarts):
+    world = changed(after)
     world.settle()
     assert len(world.actions(RestartPod)) == restarts
     assert bool(world.actions(TransferLeadership)) == bool(restarts)
     assert world.actions(SwitchSource) == []
-
-
-def test_pod_that_an_earlier_operator_created_is_restarted():
-    world = changed(ADDED)
-    for pod in world.pods.values():
-        pod.restart_digest = None
-    world.settle()
-    assert len(world.actions(RestartPod)) == 3
 
 
 def test_change_is_in_progress_until_every_node_has_loaded_it(monkeypatch):
@@ -102,7 +93,12 @@ def test_default_rejoin_is_absent_from_the_file_and_the_digests():
 
 
 @pytest.mark.parametrize(
-    ("field", "key", "value"), [("stalledAfter", "stalled_after", "1m"), ("crashedAfter", "crashed_after", "500ms")]
+    ("field", "key", "value"),
+    [
+        ("stalledAfter", "stalled_after", "1m"),
+        ("crashedAfter", "crashed_after", "500ms"),
+        ("hostDownAfter", "host_down_after", "2.5s"),
+    ],
 )
 def test_optional_wait_is_in_the_file_only_if_set(field, key, value):
     plain, given = (
@@ -124,49 +120,8 @@ def test_priorities_and_manual_only_are_in_the_file_only_if_set():
     assert given == plain | {"priorities": {"db:3306": 5}, "manual_only": ["db2:3306"]}
 
 
-newer_settings = pytest.mark.parametrize(
-    ("field", "line"),
-    [({"hostDownAfter": "2.5s"}, "host_down_after: 2.5s"), ({"purgeBinlogs": "1Ki"}, "purge_binlogs: 1024")],
-)
-
-
-def has_line(world, line):
-    return line in world.objects["ConfigMap", "orders-config"]["data"]["kingbus.yaml"]
-
-
-@newer_settings
-def test_newer_setting_is_kept_from_nodes_of_an_earlier_release(field, line):
-    world = changed(source(**field))
-    world.earlier_nodes = {0}
-    world.settle()
-    assert not has_line(world, line)
-
-    world.crash(0)
-    world.reconcile()
-    assert not has_line(world, line)
-
-    world.earlier_nodes = set()
-    world.settle()
-    assert (has_line(world, line), world.actions(RestartPod)) == (True, [])
-
-    world.crash(0)
-    world.reconcile()
-    assert has_line(world, line)
-
-
-@pytest.mark.parametrize(("pinned", "is_set"), [(None, True), ("kingbus:0.5.0", False)])
-@newer_settings
-def test_new_cluster_starts_with_a_newer_setting_unless_it_names_an_image(field, line, pinned, is_set):
-    wanted = desired()
-    given = spec(image=pinned, source=source(**field))
-    world = Model(replace(wanted, cluster=replace(wanted.cluster, spec=given)))
-    world.reconcile()
-    assert has_line(world, line) is is_set
-
-
 def test_nodes_reload_the_keys_that_restart_no_pod_and_report_their_file():
     assert not any(map(needs_restart, ("source.endpoints", "source.failover.candidates", "source.public_key_file")))
     reported = asdict(ConfigStatus([], "manual", file_sha256="ab", error="why"))
     assert node_view({"config": reported}, {}).config == ConfigView("ab", "why")
     assert node_view({"config": asdict(ConfigStatus([], "manual"))}, {}).config == ConfigView("")
-    assert node_view({}, {}).config is None

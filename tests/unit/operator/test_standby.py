@@ -16,7 +16,6 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_operator.build.configmap import node_config
 from kingbus_operator.build.fills import fill_pod
 from kingbus_operator.build.statefulset import pod_template
-from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import Apply, RestartPod, SetSource, SwitchSource
 
 OLD = "old:3306"
@@ -51,7 +50,7 @@ class StandbyModel(Model):
 
 @pytest.fixture
 def world():
-    world = StandbyModel(desired(source=standby()), reloads=True, endpoints=(OLD,))
+    world = StandbyModel(desired(source=standby()), endpoints=(OLD,))
     world.settle()
     return world
 
@@ -98,21 +97,6 @@ def test_change_reaches_the_nodes_without_a_restart_or_a_switch(world, change):
     assert world.actions(RestartPod) + world.actions(SwitchSource) == []
     assert ({pod.config for pod in world.pods.values()} == files) is ("copyFrom" in change)
     assert condition(status_of(world), "Degraded")["status"] == "False"
-
-
-def test_new_cluster_waits_for_an_image_that_knows_standbys():
-    wanted = desired()
-    given = spec(image="kingbus:pinned", source=standby())
-    world = StandbyModel(replace(wanted, cluster=replace(wanted.cluster, spec=given)), reloads=True, endpoints=(OLD,))
-    world.earlier_nodes = {0, 1, 2}
-    for _ in range(15):
-        world.step()
-    assert (world.rafts.clusters, world.has_section()) == ([], False)
-    assert condition(status_of(world), "Degraded")["reason"] == "StandbyUnsupported"
-
-    world.earlier_nodes = set()
-    world.settle()
-    assert world.is_standby is True
 
 
 def test_section_can_be_removed_only_after_the_takeover(world):
@@ -178,10 +162,6 @@ def test_requested_takeover_is_in_progress_until_it_is_done():
     assert cluster.reasons("Standby", "Reconciling", "LateCommits") == ["TakenOver", "Finished", "NoneSeen"]
     cluster.take_over(late="0-1-6")
     assert cluster.write_status() == ["Warning LateCommitsTrue"]
-
-
-def test_node_of_an_earlier_release_is_told_from_one_that_is_no_standby():
-    assert [node_view(status, {}).supports_standby for status in ({}, {"is_standby": False})] == [False, True]
 
 
 @pytest.mark.parametrize(("fields", "programs"), [({}, ["kingbus_node.cli.kubectl.in_pod"]), ({"copyFrom": DONOR}, [])])

@@ -1,0 +1,39 @@
+"""Refuses a cluster whose nodes are too old for a rolling update.
+
+Such nodes may reject this release's configuration, and this release's nodes refuse them as peers. So the operator
+leaves the cluster as it is until an administrator has stopped all of its pods. They then start with this release.
+"""
+
+import re
+from typing import Final
+
+from kingbus_node.util.problems import Problem
+from kingbus_operator.planning.observed import Desired, Observed
+from kingbus_operator.planning.updates import approval_command
+
+NODES_TOO_OLD: Final = "NodesTooOld"
+_OLDEST_RELEASE: Final = (0, 6)
+
+
+def old_nodes_problem(desired: Desired, observed: Observed) -> Problem | None:
+    """Return the refusal, or None if the operator may change the cluster."""
+    cluster = desired.cluster
+    old = [pod.name for pod in observed.pods if pod.node is not None and not _is_supported(pod.node.version)]
+    if not old and cluster.stalled_reason == NODES_TOO_OLD:  # a missed poll must not lift the refusal
+        old = [pod.name for pod in observed.pods if pod.node is None]
+    if not old:
+        return None
+    oldest = "{}.{}.0".format(*_OLDEST_RELEASE)
+    summary = f"the operator does not change this cluster, because Kingbus is older than {oldest} in {', '.join(old)}"
+    stop = f"kubectl scale statefulset {cluster.name} -n {cluster.namespace} --replicas=0"
+    first = "Run" if cluster.spec.image is None else "Remove spec.image. Then run"
+    advice = (
+        f"{first} `{approval_command(desired)} && {stop}`. All pods stop, and start again on their volumes with "
+        f"{desired.image}. Commits with semi-sync wait meanwhile"
+    )
+    return Problem(NODES_TOO_OLD, summary, advice=advice)
+
+
+def _is_supported(version: str | None) -> bool:
+    match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version or "")
+    return match is not None and (int(match[1]), int(match[2])) >= _OLDEST_RELEASE
