@@ -25,6 +25,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from kingbus_node.util.problems import Problem
+from kingbus_node.util.units import parse_duration
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
 from kingbus_operator.planning.actions import DescribeServerPods, Event, ReportPlaces, subject
@@ -49,7 +50,6 @@ _MAX_ARCHIVE_LAG: Final = timedelta(minutes=10)
 _ESTIMATE_JITTER_SHARE: Final = 0.25
 _ESTIMATE_JITTER_SECONDS: Final = 0.5
 """The estimate of a failover's duration is replaced only if it has changed by more than both of these."""
-_SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 _POSITIVE: Final = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Filled", "Archived")
 _WITH_DURATIONS: Final = frozenset(("Archived", "Healthy", "Reconciling", "Stalled", STANDBY))  # in their messages
 _FROM_LEADER: Final = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "Filled", "Archived", "Healthy")
@@ -327,6 +327,7 @@ def _archived_condition(desired: Desired, view: Quorum | None, now: str) -> Iter
     if wanted is None:
         return
     archive = None if view is None else view.node.archive
+    max_lag = _MAX_ARCHIVE_LAG + timedelta(seconds=parse_duration(wanted.interval))
     if archive is None:
         yield Condition("Archived", None, "NoLeader", "no leader reports the state of the archive")
     elif archive.error is not None:
@@ -335,15 +336,11 @@ def _archived_condition(desired: Desired, view: Quorum | None, now: str) -> Iter
         yield Condition(
             "Archived", None, "Pending", "the leader has not started archiving, or has not listed the archive yet"
         )
-    elif datetime.fromisoformat(now) - archive.recoverable > _MAX_ARCHIVE_LAG + _duration(wanted.interval):
+    elif datetime.fromisoformat(now) - archive.recoverable > max_lag:
         text = "binlogs after lastRecoverableTime are not archived yet: the store is slow, or the source is unreachable"
         yield Condition("Archived", False, "Behind", text)
     else:
         yield Condition("Archived", True, "Stored", f"binlogs are archived to {archive.url}")
-
-
-def _duration(text: str) -> timedelta:
-    return timedelta(seconds=sum(int(count) * _SECONDS[unit] for count, unit in re.findall(r"(\d+)([smh])", text)))
 
 
 def _ready_count(observed: Observed) -> int:

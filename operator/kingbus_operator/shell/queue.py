@@ -1,7 +1,7 @@
 """The work queue: each cluster has at most one worker at a time, however often it is added.
 
 A cluster that is added while its worker is busy is reconciled once more afterwards. Failures are retried with backoff
-from one second to one minute; adding the cluster again skips the wait.
+from about a second to a minute; adding the cluster again skips the wait.
 
 A reconciliation may wait a minute for a node, and tenants choose the nodes' image. So each namespace is limited to a
 share of the worker slots.
@@ -14,6 +14,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 
+from kingbus_node.util.backoff import Backoff
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.reconcile import RESYNC, LeaseLost
@@ -96,11 +97,12 @@ class Queue:
 
     async def _run_worker(self, key: Key) -> None:
         wakeup = self._wakeups[key]
-        failures = 0
+        backoff = Backoff(MIN_BACKOFF, MAX_BACKOFF)
         while True:
             wakeup.clear()
-            delay, failed = await self._reconcile_once(key, failures)
-            failures = failures + 1 if failed else 0
+            delay, failed = await self._reconcile_once(key, backoff)
+            if not failed:
+                backoff.reset()
             if delay is None:
                 if not wakeup.is_set():
                     self._known.discard(key)
@@ -119,7 +121,7 @@ class Queue:
         counted = Counter(namespace for namespace, _ in self._tasks)
         return min(PACE * len(counted) * counted[namespace], _MAX_RESYNC)
 
-    async def _reconcile_once(self, key: Key, failures: int) -> tuple[float | None, bool]:
+    async def _reconcile_once(self, key: Key, backoff: Backoff) -> tuple[float | None, bool]:
         slow_slot = self._slow_slots if key in self._slow else contextlib.nullcontext()
         async with self._namespace_slots[key[0]], slow_slot, self._slots:
             start = time.monotonic()
@@ -128,7 +130,7 @@ class Queue:
             except LeaseLost:
                 return MIN_BACKOFF, False  # either this task is about to be cancelled, or a late renewal succeeds
             except ApiError as error:
-                wait = _backoff(failures, error.retry_after or 0.0)
+                wait = min(max(backoff.next(), error.retry_after or 0.0), MAX_BACKOFF)
                 if error.namespace_terminating:
                     log.info("%s/%s: its namespace is being deleted", *key)
                     return wait, True
@@ -137,16 +139,10 @@ class Queue:
                 return wait, True
             except Exception:
                 self._metrics.reconcile_errors.inc()
-                wait = _backoff(failures)
+                wait = backoff.next()
                 log.exception("%s/%s: reconciliation failed; retrying in %.0f s", *key, wait)
                 return wait, True
             finally:
                 took = time.monotonic() - start
                 self._metrics.reconcile_seconds.observe(took)
                 (self._slow.add if took > _SLOW_SECONDS else self._slow.discard)(key)
-
-
-def _backoff(failures: int, retry_after: float = 0.0) -> float:
-    """Return the seconds until the next attempt. `retry_after` is the server's Retry-After, which is capped too."""
-    delay = MIN_BACKOFF * float(2 ** min(failures, 10))  # cap the exponent, to avoid an overflow
-    return min(max(delay, retry_after), MAX_BACKOFF)

@@ -231,11 +231,9 @@ def test_reconcile_aborted_by_lease_loss_is_retried(monkeypatch: pytest.MonkeyPa
     run(scenario)
 
 
-def test_retries_survive_backoff_overflow_and_infinite_retry_after(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(module, "MIN_BACKOFF", 0.0)
-    monkeypatch.setattr(module, "MAX_BACKOFF", 0.0)
+def test_retries_survive_infinite_retry_after(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
+    monkeypatch.setattr(module, "MAX_BACKOFF", 0.001)
 
     async def scenario() -> None:
         rounds = 0
@@ -244,7 +242,7 @@ def test_retries_survive_backoff_overflow_and_infinite_retry_after(
         async def work(_namespace: str, _name: str) -> float | None:
             nonlocal rounds
             rounds += 1
-            if rounds <= 1100:  # 2 ** 1100 overflows a float
+            if rounds <= 3:
                 raise ApiError(429, "TooManyRequests", "later", retry_after=float("inf"))
             done.set()
             return None
