@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from compatibility.versions import export_folder
+from compatibility.versions import LATEST, export_folder
 from cryptography import x509
 from support.errors import refused
 from support.kube.helm_hooks import run_helm, run_job
@@ -33,6 +33,8 @@ OWN_SECRETS = "--set " + ",".join(
     f"secrets.{key}=my-{key.lower()}" for key in ("root", "application", "source", "sourceAdmin", "replicas", "tls")
 )
 """With these values no Job generates Secrets, which saves time."""
+OFF = "--set kingbus.spec.source.failover.mode=Off"
+"""Without failover, Kubernetes updates the servers."""
 HOOK = "orders-mysql-upgrade"
 SERVER_1 = {"host": "orders-mysql-1.orders-mysql", "port": 3306}
 SERVER_2 = {"host": "orders-mysql-2.orders-mysql", "port": 3306}
@@ -42,8 +44,8 @@ pytestmark = pytest.mark.usefixtures("installed")  # the hook must satisfy the o
 
 @pytest.fixture
 def shell(namespace, tmp_path):
-    """A shell with both releases of Helm, and with the last chart that had a rolling update."""
-    export_folder("d28c3807", "deploy/helm/kingbus-mysql", tmp_path / "released")
+    """A shell with both releases of Helm, and with the chart of the last release."""
+    export_folder(LATEST, "deploy/helm/kingbus-mysql", tmp_path / "released")
     shell = KubeShell(namespace.plane, tmp_path, namespace.name)
     (tmp_path / "bin" / "helm4").symlink_to(helm.ensure_4())
     return shell
@@ -100,10 +102,15 @@ def test_objects_are_accepted_and_their_secrets_are_generated_once(namespace, tm
     assert {*hosts, "orders-source"} <= set(names.get_values_for_type(x509.DNSName))
 
 
-@pytest.mark.parametrize(("program", "hooks"), [pytest.param("helm", [], marks=pytest.mark.long), ("helm4", [HOOK])])
-def test_release_with_a_rolling_update_is_upgraded_and_rolled_back(shell, program, hooks):
-    shell.run(f"{program} install {OLD} {OWN_SECRETS} --set storage.storageClassName=fast,nodeSelector.pool=db")
-    assert run_helm(shell, f"upgrade {NEW} --reuse-values", program=program) == hooks
+@pytest.mark.parametrize("program", [pytest.param("helm", marks=pytest.mark.long), "helm4"])
+def test_release_with_a_rolling_update_is_upgraded_and_rolled_back(shell, program):
+    values = f"{OWN_SECRETS} --set storage.storageClassName=fast,nodeSelector.pool=db"
+    shell.run(f"{program} install {OLD} {values} {OFF}")
+    options = json.dumps({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}})
+    shell.run(f"kubectl patch statefulset orders-mysql --type=merge -p '{options}'")
+    refusal = shell.run(f"! {program} upgrade {NEW} {values} 2>&1")
+    shell.run(re.search(r"`(kubectl patch [^`]+)`", refusal)[1])
+    assert run_helm(shell, f"upgrade {NEW} {values}", program=program) == []
     assert strategy(shell) == "OnDelete"
     spec = spec_of(shell, "blc/orders")
     assert (spec["storage"]["initialStorageClassName"], spec["initialNodeSelector"]) == ("fast", {"pool": "db"})
@@ -119,7 +126,7 @@ def test_release_with_a_rolling_update_is_upgraded_and_rolled_back(shell, progra
 def test_server_side_apply_without_lookup_upgrades_a_release_that_the_plugin_has_changed(shell):
     """Argo CD works in this way."""
     values = f"{OWN_SECRETS} --set kingbus.image.repository=mine/kingbus"
-    shell.run(f"helm template {OLD} {values} | kubectl apply --server-side -f -")
+    shell.run(f"helm template {OLD} {values} --no-hooks | kubectl apply --server-side -f -")
     patch_as_plugin(shell, {"revision": 1, "candidates": []})
     rendered = shell.run(f"helm template {NEW} {values} --set replicas=3 -s templates/upgrade.yaml | tee hook.yaml")
     shell.run("kubectl apply -f hook.yaml")
@@ -154,23 +161,20 @@ def test_revision_from_the_plugin_does_not_block_upgrades(shell, program):
 
 
 @pytest.mark.long
-def test_server_that_an_earlier_chart_has_left_listed_is_removed_and_a_foreign_one_is_kept(shell):
-    foreign = {"host": "db.example.com", "port": 3306}
-    shell.run(f"helm install {OLD} {OWN_SECRETS}")
-    patch_as_plugin(shell, {"candidates": [SERVER_1, SERVER_2, foreign]})
-    run_helm(shell, f"upgrade {NEW} --reuse-values")
-    assert candidates(shell) == [SERVER_1, foreign]
-
-
-@pytest.mark.long
 def test_upgrade_changes_nothing_until_the_values_say_that_the_plugin_has_turned_failover_off(shell):
     shell.run(f"helm install {OLD} {OWN_SECRETS}")
     patch_as_plugin(shell, {"revision": 1, "mode": "Off", "keepService": True})
-    option = "--set kingbus.spec.source.failover.mode=Off"
-    with pytest.raises(AssertionError, match=option):
+    with pytest.raises(AssertionError, match=OFF):
         shell.run(f"helm upgrade {NEW} --reuse-values")
-    run_helm(shell, f"upgrade {NEW} --reuse-values {option}")
+    run_helm(shell, f"upgrade {NEW} --reuse-values {OFF}")
     assert (strategy(shell), spec_of(shell, "blc/orders")["source"]["failover"]["mode"]) == ("RollingUpdate", "Off")
+
+
+def test_hook_of_the_released_chart_runs_in_this_releases_image(shell):
+    shell.run(f"helm install {OLD} {OWN_SECRETS}")
+    patch_as_plugin(shell, {"revision": 1, "candidates": []})
+    assert run_helm(shell, f"upgrade {OLD} --reuse-values") == [HOOK]
+    assert candidates(shell) == [SERVER_1]
 
 
 def printed_upgrade(text):

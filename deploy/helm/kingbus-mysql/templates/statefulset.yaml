@@ -163,9 +163,7 @@ spec:
   podManagementPolicy: Parallel
   {{- if include "mysql.operatorUpdates" . }}
   # A rolling update would go by ordinals, and stop the source while no other server can replace it.
-  updateStrategy:
-    type: OnDelete
-    rollingUpdate: null  # removes the API server's default from an installed StatefulSet
+  updateStrategy: {type: OnDelete}
   {{- else }}
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10  # lets the reads return to a restarted server before the next one stops

@@ -16,6 +16,10 @@ if `lookup` shows that it has work. Argo CD, which cannot look, always gets it.
 {{- if and $isOnDelete $failover.revision (eq (toString $failover.mode) "Off") }}
 {{- fail "`kubectl kingbus failover off` has turned failover off, so the operator would not update the servers. Add --set kingbus.spec.source.failover.mode=Off" }}
 {{- end }}
+{{- if and $isOnDelete (dig "spec" "updateStrategy" "rollingUpdate" dict $servers) }}
+{{- $patch := `{"spec":{"updateStrategy":{"rollingUpdate":null}}}` }}
+{{- fail (printf "the servers' StatefulSet has options for a rolling update, which OnDelete forbids. Finish any update, and run `kubectl patch statefulset %s -n %s --type=merge -p '%s'`" $servers.metadata.name $namespace $patch) }}
+{{- end }}
 
 {{- /* Whoever brings all Secrets may never have set kingbus.image. */}}
 {{- $image := "" }}
@@ -27,30 +31,13 @@ if `lookup` shows that it has work. Argo CD, which cannot look, always gets it.
 {{- $image = $image | default (printf "kingbus:%s" (.Values.kingbus.image.tag | default .Chart.AppVersion)) }}
 {{- end }}
 
-{{- $events := list }}
 {{- $dropsRevision := and (not $spec.source.failover.revision) (or $failover.revision (not $live)) }}
 {{- $setsSpec := false }}
 {{- if $live }}
 {{- $applied := dig "metadata" "annotations" "kingbus.io/chart-spec" "" $live }}
 {{- $previous := lookup "v1" "Secret" $namespace (printf "sh.helm.release.v1.%s.v%d" .Release.Name (sub .Release.Revision 1)) }}
 {{- $hasFailed := ne (dig "metadata" "labels" "status" "" $previous) "deployed" }}
-{{- if $applied }}
 {{- $setsSpec = or $dropsRevision (and $hasFailed (ne $applied $json)) }}
-{{- else }}
-{{- /* An earlier chart has left no record. An upgrade that failed long ago may have changed its servers. */}}
-{{- $isListed := eq (add1 (len ($failover.candidates | default list))) (dig "spec" "replicas" 0 $servers | int64) }}
-{{- $setsSpec = or $dropsRevision (not $isListed) $hasFailed }}
-{{- end }}
-{{- /* Helm 3 removes the options of the rolling update by itself. */}}
-{{- $appliesOnServer := and $isOnDelete (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}
-{{- if or $setsSpec (and $appliesOnServer (dig "spec" "updateStrategy" "rollingUpdate" dict $servers)) }}
-{{- $events = append $events "pre-upgrade" }}
-{{- end }}
-{{- if $appliesOnServer }}
-{{- $events = append $events "pre-rollback" }}{{/* from a revision that has a rolling update */}}
-{{- end }}
-{{- else }}
-{{- $events = list "pre-upgrade" }}
 {{- end }}
 
 {{- define "mysql.upgradeHookMetadata" -}}
@@ -59,22 +46,21 @@ name: {{ include "mysql.name" $root }}-upgrade
 namespace: {{ $root.Release.Namespace | quote }}
 labels: {{- include "mysql.labels" $root | nindent 2 }}
 annotations:
-  helm.sh/hook: {{ index . 1 | join "," }}
+  helm.sh/hook: pre-upgrade
   helm.sh/hook-weight: {{ last . | quote }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end -}}
 
-{{- if and $events $image }}
+{{- if and $image (or $setsSpec (not $live)) }}
 {{- $name := printf "%s-upgrade" (include "mysql.name" .) }}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "mysql.upgradeHookMetadata" (list . $events 3) | nindent 2 }}
+metadata: {{- include "mysql.upgradeHookMetadata" (list . 3) | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{- include "mysql.upgradeHookMetadata" (list . $events 3) | nindent 2 }}
+metadata: {{- include "mysql.upgradeHookMetadata" (list . 3) | nindent 2 }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ include "mysql.name" . }}], verbs: [get, patch]}
   - {apiGroups: [kingbus.io], resources: [binlogclusters], resourceNames: [{{ quote .Release.Name }}], verbs: [get, patch]}
   {{- if or $setsSpec $dropsRevision }}
   # The operator's admission policy asks these rights of whoever changes the spec.
@@ -97,14 +83,14 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {{- include "mysql.upgradeHookMetadata" (list . $events 4) | nindent 2 }}
+metadata: {{- include "mysql.upgradeHookMetadata" (list . 4) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $namespace }}}]
 ---
 # It runs after the Job for the Secrets, because the new spec may name one of those.
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "mysql.upgradeHookMetadata" (list . $events 5) | nindent 2 }}
+metadata: {{- include "mysql.upgradeHookMetadata" (list . 5) | nindent 2 }}
 spec:
   backoffLimit: 3
   template:
@@ -121,9 +107,6 @@ spec:
             - --namespace={{ $namespace }}
             - --cluster={{ .Release.Name }}
             - --statefulset={{ include "mysql.name" . }}
-            {{- if $isOnDelete }}
-            - --allow-on-delete
-            {{- end }}
             {{- if $dropsRevision }}
             - --drop-revision
             {{- end }}
