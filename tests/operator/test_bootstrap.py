@@ -1,7 +1,4 @@
-"""Bootstrap on a real API server, with retained, lost and recreated volumes.
-
-Release 0.1.0 ended up with two clusters, or none, in these cases.
-"""
+"""Bootstrap on a real API server, with retained, lost and recreated volumes."""
 
 import asyncio
 import re

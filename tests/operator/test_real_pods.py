@@ -155,7 +155,6 @@ def test_cluster_lifecycle_with_failover_scaling_and_restart(
 def test_cluster_survives_volume_loss_and_recreation(
     account: Configuration, namespace: Namespace, pods: Pods, module_pool: Pool, tmp_path: Path
 ) -> None:
-    """Release 0.1.0 bootstrapped a second cluster on the empty volume in both cases."""
     source = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
     body = with_field(

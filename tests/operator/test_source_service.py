@@ -113,7 +113,7 @@ def test_address_is_added_only_if_identified_and_kept_while_it_is_the_sources(sl
     assert routes(DB1, [A, B, V6], identified=V6, also_at=B) == [B]
     assert routes(DB1, [A, B, V6], identified=V6) == [B]
 
-    # A leader of an earlier release routes to another server, and does not know the annotation.
+    # Someone routes to another server, and leaves the annotation as it is.
     endpoints = [{"addresses": [B], "conditions": {"ready": True}}]
     for source, dns, kept in ((DB2, [B], [B]), (DB1, socket.EAI_AGAIN, []), (Address(DB2.host, 3307), [B], [])):
         assert routes(DB1, [A], identified=A) == [A]

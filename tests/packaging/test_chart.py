@@ -183,14 +183,6 @@ def test_invalid_values_are_refused(values: str, about: str) -> None:
     assert about in done.stderr
 
 
-def test_reused_values_of_older_release_are_refused_with_advice() -> None:
-    """`helm upgrade --reuse-values` renders this chart without the defaults that are new in it."""
-    kept = settings("admissionPolicy=null", "networkPolicy=null")
-    done = helm.run("template", "kingbus", CHART, *kept)
-    assert done.returncode != 0
-    assert "upgrade with --reset-then-reuse-values" in done.stderr
-
-
 def test_default_values_satisfy_strict_schema() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text())
     assert schema["additionalProperties"] is False

@@ -75,7 +75,7 @@ class Deletion:
         return HTTPStatus.OK
 
     def _is_namespace_deleted(self) -> bool:
-        with contextlib.suppress(ApiError):  # an earlier operator grants no access to it
+        with contextlib.suppress(ApiError):  # the pod's Role may be gone already
             metadata = self.services.get_namespace().get("metadata")
             return isinstance(metadata, dict) and bool(metadata.get("deletionTimestamp"))
         return False

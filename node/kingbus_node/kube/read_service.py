@@ -41,7 +41,7 @@ class ReadService(SourceService):
         except ApiError as error:
             if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
                 raise
-            if not self._is_missing:  # the operator is of an earlier release, or another application has the name
+            if not self._is_missing:  # another application may have the name
                 logger.warning("cannot update the Service for reads", extra={"service": self.name, "error": str(error)})
             self._is_missing = True
             return True

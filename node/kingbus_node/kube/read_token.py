@@ -1,7 +1,6 @@
 """Gives a node in the operator's pod its read-only token, which is mounted beside the admin token.
 
-The operator cannot name the file itself. Images of earlier releases read the same configuration and would refuse the
-key, and a new variable or volume would restart the pods.
+The operator does not name the file itself, because a new key, variable or volume would restart the pods.
 """
 
 import os

@@ -187,7 +187,7 @@ def _kept_ip(live: Json, recorded: str, server: Address) -> str | None:
     if ip is None or live.get("ports") != _ports(server.port):
         return None
     owner, _, recorded_ip = recorded.partition("=")
-    is_recorded = recorded_ip == ip  # nodes of earlier releases change only the endpoints
+    is_recorded = recorded_ip == ip  # someone may have edited only the endpoints
     if is_recorded and owner != str(server):
         return None
     addresses = resolve(server.host)

@@ -870,7 +870,6 @@ class Tables(Model):
         description="Transactions that cannot be filtered and are to be sent empty: one GTID each, as the error that "
         "stopped the dump gives it.",
     )
-    # No defaults in the schema: the API server would add them to every filter, which an older operator then refuses.
     views_and_triggers: bool | None = Field(
         default=None,
         json_schema_extra=_KEEP_NULL,

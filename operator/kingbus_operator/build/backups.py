@@ -23,7 +23,7 @@ OPTION_FILE: Final = "my.cnf"
 PRUNE_FAILED: Final = 90
 """The exit code of a step after the stored backup. It fails the job at once: a retry would back up again."""
 _RETRIES: Final = 'export KINGBUS_BACKUP_RETRIES="${KINGBUS_BACKUP_RETRIES:-2}"\n'
-"""The Job's own retries come too soon after a conflict with DDL. An image of an earlier release would refuse a flag."""
+"""The Job's own retries come too soon after a conflict with DDL."""
 _WITH_NODES_FILE: Final = "python -m kingbus_node.cli.kubectl.in_pod --"
 """Runs a command as the plugin's Jobs do, which find the login for a standby's source in the nodes' file."""
 _PRINT_LOGIN: Final = rf"""option() {{

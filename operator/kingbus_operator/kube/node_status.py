@@ -204,7 +204,7 @@ def _health(health: Health | None) -> tuple[str, str] | None:
     if health is None:
         return None
     state = _text(health.state)
-    text = _for_plugin(health.summary or health.text)  # older nodes have no summary
+    text = _for_plugin(health.summary)
     return (state, text) if state and text else None
 
 

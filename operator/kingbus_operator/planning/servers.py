@@ -98,7 +98,7 @@ def source_events(before: Json, after: Json) -> Iterator[Event]:
     """Yield the Events for a failover or switchover, and for the return of the former source by a command."""
     old = before.get("lastSourceChange")
     new = after.get("lastSourceChange")
-    if not isinstance(new, dict) or "appliedGeneration" not in before:  # an earlier operator has seen that change
+    if not isinstance(new, dict) or "appliedGeneration" not in before:  # a first status has only old news
         return
     is_new = not _is_same_change(old, new)
     text = f"{new['to']} has replaced {new['former']} as the source"

@@ -121,9 +121,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
 
 
 def _last_applied_generation(current: Json) -> int:
-    """Return the stored value. A status that an earlier release has written has only ``observedGeneration``."""
-    stored = number(current.get("appliedGeneration", current.get("observedGeneration")))
-    return max(0, stored)  # the CRD's default for a new resource is -1
+    return max(0, number(current.get("appliedGeneration")))
 
 
 def failure_status(current: Json, generation: int, why: str, now: str) -> Json:

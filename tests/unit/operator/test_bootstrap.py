@@ -462,7 +462,6 @@ def test_volume_loss_after_scale_to_one_polls_retained_volumes() -> None:
 
 
 def test_recreated_with_one_pod_then_scaled_to_three_is_same_cluster() -> None:
-    """Release 0.1.0 ended up with two clusters here, and reported that it had converged."""
     world = recreated(3, 1, {0}, deleted)
     for _ in range(4):
         world.step()

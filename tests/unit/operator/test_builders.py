@@ -139,7 +139,7 @@ def test_archive_settings_and_secrets_reach_nodes() -> None:
 
 
 def test_an_archive_without_region_or_tls_leaves_both_out() -> None:
-    """AWS_REGION then applies, older nodes accept the file, and no pod restarts for a new default."""
+    """AWS_REGION then applies, and no pod restarts for a new default."""
     text = dig(built(inputs(archive={"url": "s3://binlogs/orders"}), "ConfigMap", "orders-config"), "data", FILE)
     assert yaml.safe_load(text)["archive"] == {"url": "s3://binlogs/orders", "interval": "10s", "cache": 1024**3}
 

@@ -146,7 +146,7 @@ def test_poll_reports_cluster_id_incarnation_and_empty_log(target: Target, node:
         assert not (await nodes.poll(target)).empty, "it has a log, whosever it is"
 
     run(scenario)
-    assert not node_view({"role": "follower", "members": []}, {}).empty, "release 0.1.0 does not say"
+    assert not node_view({"role": "follower", "members": []}, {}).empty
 
 
 def test_init_is_retryable_while_archive_is_being_read(target: Target, node: FakeNode) -> None:
@@ -211,7 +211,6 @@ def test_unreachable_pod_raises_node_error(target: Target) -> None:
     assert "secret" not in repr(target)
 
 
-def test_health_uses_summary_and_falls_back_to_text():
+def test_health_is_the_summary():
     verdict = {"state": "degraded", "text": "long"}
-    assert node_view({"verdict": verdict}, {}).health == ("degraded", "long")
     assert node_view({"verdict": verdict | {"summary": "short"}}, {}).health == ("degraded", "short")

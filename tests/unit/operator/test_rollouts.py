@@ -150,7 +150,7 @@ def test_automatic_rejoin_gets_no_second_event(cluster):
     assert cluster.write_status() == ["Warning Failover", "Normal FormerSourceRewound"]
 
 
-def test_upgraded_operator_does_not_report_an_old_failover(cluster):
+def test_first_status_does_not_report_an_old_failover(cluster):
     del cluster.stored["appliedGeneration"]
     cluster.report["last_failover"] = FAILOVER
     assert cluster.write_status() == []

@@ -272,7 +272,7 @@ def test_gtid_lag_and_index_changes_cause_no_status_write() -> None:
         (1.5, 2.44, 2.4),
         (60.0, 70.0, 60.0),
         (60.0, 30.0, 30.0),
-        (1.5, None, None),  # as from a node of an earlier release
+        (1.5, None, None),
         (1.5, float("nan"), None),
         (1.5, "soon", None),
     ],

@@ -1,5 +1,4 @@
-{{- $policy := required "these are the values of an earlier release: upgrade with --reset-then-reuse-values" .Values.admissionPolicy }}
-{{- if $policy.create }}
+{{- if .Values.admissionPolicy.create }}
 # The pods patch their leader Service, and RBAC cannot restrict that to some fields. The author of a BinlogCluster chooses the
 # pods' image, and could otherwise intercept other traffic, for example with externalIPs.
 apiVersion: admissionregistration.k8s.io/v1
