@@ -98,7 +98,7 @@ def config_digest(inputs: Inputs) -> str:
     if inputs.cluster.spec.source.trusts_by_address:
         files["endpoints"] = source["endpoints"]
     files |= {key: source[key] for key in ("failover", "standby", "acknowledge", "get_public_key") if key in source}
-    raft = {key: value for key, value in raft.items() if key != "peers"}
+    raft = raft | {"join": True}  # it is in the digests of running pods, which would otherwise restart
     return digest({**config, "raft": raft, "source": {**files, "tls": source["tls"]}})
 
 
@@ -119,7 +119,6 @@ def node_config(inputs: Inputs) -> Json:
     the pods, the same across releases.
     """
     spec = inputs.cluster.spec
-    names = inputs.names
     tls = f"{CONFIG_DIR}/tls"
     access = f"{CONFIG_DIR}/access-tls" if uses_access_certificate(inputs) else tls
     serve: Json = {
@@ -135,9 +134,6 @@ def node_config(inputs: Inputs) -> Json:
         "node": {"data_dir": DATA_DIR},
         "raft": {
             "listen": f"{inputs.listen_host}:{RAFT_PORT}",
-            # For a spec.image of release 0.1.0: without peers, each of its nodes would bootstrap its own cluster.
-            "peers": [names.address(names.pod(ordinal)) for ordinal in range(inputs.replicas)],
-            "join": True,
             "tls": {"ca": f"{tls}/ca.crt", "cert": f"{tls}/tls.crt", "key": f"{tls}/tls.key"},
         },
         "serve": serve,

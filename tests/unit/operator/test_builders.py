@@ -88,11 +88,8 @@ def test_source_compression_is_off_by_default() -> None:
     assert node_config(inputs(source__compression=["zstd", "zlib"])).source.compression == ("zstd", "zlib")
 
 
-def test_config_lists_peers_for_release_0_1_0_nodes() -> None:
-    """`spec.image` may name release 0.1.0, whose nodes bootstrap a second cluster if they have no peers."""
-    raft = node_config(inputs()).raft
-    assert (raft.peers, raft.join) == ([f"orders-{pod}.orders-nodes.default.svc:7401" for pod in range(3)], True)
-    assert config_digest(inputs()) == config_digest(replace(inputs(), replicas=5)), "which restarts nobody"
+def test_config_does_not_depend_on_the_number_of_pods() -> None:
+    assert node_config(inputs()) == node_config(replace(inputs(), replicas=5))
 
 
 def test_every_file_of_the_configuration_is_mounted() -> None:
