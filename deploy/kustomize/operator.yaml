@@ -481,11 +481,6 @@ spec:
       expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
     - name: backups
       expression: object.spec.?archive.?backups.?credentialsSecretRef.?name.orValue('')
-    # The programs of the tool image run with the pod settings too.
-    - name: otherTools
-      expression: >-
-        oldObject != null && variables.backups != ''
-        && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
     - name: fill
       expression: object.spec.source.?failover.?autoFill.?credentialsSecretRef.?name.orValue('')
     # The programs of its tool image run beside the admin token.
@@ -503,7 +498,7 @@ spec:
       expression: >-
         ['podTemplate', 'podSecurityContext', 'securityContext', 'imagePullSecrets', 'podLabels', 'podAnnotations', 'tolerations', 'priorityClassName', 'serviceAccountAnnotations'].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools || variables.otherFill) && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherFill) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
     - expression: >-

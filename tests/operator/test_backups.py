@@ -75,15 +75,15 @@ def test_cron_job_follows_the_spec_and_restarts_no_pod(namespace: Namespace, tmp
 
 
 def test_job_that_cannot_start_is_deleted_and_a_long_one_is_not(namespace: Namespace) -> None:
-    backups = {"schedule": "@daily", "credentialsSecretRef": {"name": "orders-backup"}, "toolImage": "mysql:8.4"}
+    backups = {"schedule": "@daily", "credentialsSecretRef": {"name": "orders-backup"}}
     body = with_field(minimal_cluster(replicas=1), "spec.archive", {"url": "az://binlogs/orders", "backups": backups})
 
     async def scenario() -> None:
         async with new_harness(namespace, body=body) as it:
             await it.settle()
-            waiting = {"name": "tools", "image": "x", "imageID": "", "ready": False, "restartCount": 0}
+            waiting = {"name": "kingbus", "image": "x", "imageID": "", "ready": False, "restartCount": 0}
             waiting["state"] = {"waiting": {"reason": "ImagePullBackOff"}}
-            await start_job(it, "stuck", {"phase": "Pending", "initContainerStatuses": [waiting]})
+            await start_job(it, "stuck", {"phase": "Pending", "containerStatuses": [waiting]})
             await start_job(it, "long", {"phase": "Running"})
             await it.reconcile()
             assert len(await it.admin.list("Job", namespace.name)) == 2

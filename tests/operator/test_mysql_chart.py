@@ -259,6 +259,10 @@ def test_nodes_get_the_placement_and_a_security_context_for_openshift_unless_the
     assert render(*values, "--set=kingbus.spec.priorityClassName=higher")["priorityClassName"] == "higher"
 
 
+def test_values_may_still_have_a_tool_image_for_backups():
+    assert render(*ARCHIVE.split(), "--set=archive.backups.toolImage=mysql") == render(*ARCHIVE.split())
+
+
 @pytest.mark.parametrize(("volume", "binlogs"), [("20Gi", "2048Mi"), ("1.5Ti", "157286Mi"), ("500M", "47Mi")])
 def test_binlogs_get_a_tenth_of_a_servers_volume(volume, binlogs):
     assert render(f"--set=storage.size={volume}")["source"]["failover"]["purgeBinlogs"] == binlogs

@@ -105,7 +105,7 @@ def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration,
         assert "Secret theirs," in await refusal(api, with_field(mine, "spec.archive", secret))
         ca = {"url": "s3://mine/all", "tls": {"secretRef": {"name": "theirs"}}}
         assert "Secret theirs," in await refusal(api, with_field(mine, "spec.archive", ca))
-        dumps = {"schedule": "@daily", "toolImage": "mysql", "credentialsSecretRef": {"name": "theirs"}}
+        dumps = {"schedule": "@daily", "credentialsSecretRef": {"name": "theirs"}}
         dumping = with_field(mine, "spec.archive", {"url": "s3://mine/all", "backups": dumps})
         assert "Secret theirs," in await refusal(api, dumping)
         administrator = {"mode": "Manual", "candidates": [{"host": "mine"}], "adminSecretRef": {"name": "theirs"}}
@@ -153,7 +153,7 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
             "credentialsSecretRef": mine,
             "tls": {"secretRef": mine},
             "encryption": {"keySecretRef": mine},
-            "backups": {"schedule": "@daily", "toolImage": "mysql", "credentialsSecretRef": mine},
+            "backups": {"schedule": "@daily", "credentialsSecretRef": mine},
         },
     }
     cluster = minimal_cluster()

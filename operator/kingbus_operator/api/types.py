@@ -1199,14 +1199,6 @@ class Backups(Model):
         "section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup. With username, "
         "usernameKey or passwordKey, the job needs no my.cnf, and verifies the server as the nodes verify the source."
     )
-    tool_image: str | None = Field(
-        default=None,
-        min_length=1,
-        max_length=512,
-        pattern=r"^\S+$",
-        description="An image with the server's mysqldump or mariadb-dump. Only a Kingbus image of an earlier release "
-        "needs one.",
-    )
     from_: Endpoint | None = Field(
         default=None,
         alias="from",

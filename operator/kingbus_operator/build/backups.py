@@ -1,8 +1,4 @@
-"""The CronJob that stores a backup in the archive, prunes the old ones, and on request compares the candidates.
-
-Nodes of earlier releases run a dump tool, which their image lacks. With ``toolImage``, an init container copies the
-client programs to a shared volume, with their dynamic loader and libraries, so that any C library will do.
-"""
+"""The CronJob that stores a backup in the archive, prunes the old ones, and on request compares the candidates."""
 
 from typing import Final
 
@@ -16,7 +12,7 @@ from kingbus_operator.build.accounts import (
 )
 from kingbus_operator.build.common import CLUSTER_VARIABLE, CONFIG_DIR, MYSQL_PORT, Inputs, manifest
 from kingbus_operator.build.configmap import FILE, address, public_key_file, source_tls
-from kingbus_operator.build.job_pods import admin_options, admin_volumes, dump_tools_container, job_labels, job_pod
+from kingbus_operator.build.job_pods import admin_options, admin_volumes, job_labels, job_pod
 from kingbus_operator.build.statefulset import CONTAINER, archive_volumes, config_volume
 
 OPTION_FILE: Final = "my.cnf"
@@ -105,7 +101,7 @@ def _script(inputs: Inputs, backups: Backups) -> str:
         steps.append(f"{prune} || exit {PRUNE_FAILED}")
     if backups.dump_every is not None or backups.verify_candidates:
         steps = ["status=0", *steps, "exit $status"]
-    return f"PATH=/tools/bin:$PATH\n{_RETRIES}{functions}" + "".join(f"{step}\n" for step in steps)
+    return f"{_RETRIES}{functions}" + "".join(f"{step}\n" for step in steps)
 
 
 def _pod_template(inputs: Inputs, backups: Backups) -> object:
@@ -122,8 +118,5 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     }
     if inputs.cluster_id:  # it tells the cluster's own archive from others at the same URL
         container["env"] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}]
-    tools = None if backups.tool_image is None else dump_tools_container(backups.tool_image)
     accounts = {"backup": account} | standby_account(inputs)
-    return job_pod(
-        inputs, "backup", container, files=files, accounts=accounts, tools=tools, resources=backups.resources
-    )
+    return job_pod(inputs, "backup", container, files=files, accounts=accounts, tools=None, resources=backups.resources)

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 
-from kingbus_node.util.client_programs import COPY_TOOLS
 from kingbus_node.util.job_pod import inherited_settings, job_pod_spec
 from kingbus_operator.api.types import AccountRef, Json
 from kingbus_operator.build.accounts import username_annotations
@@ -26,11 +25,6 @@ def admin_volumes(inputs: Inputs) -> list[Json]:
         secret_volume("tls", inputs.names.tls_secret, only={"ca.crt": "ca.crt"}),
         secret_volume("admin", inputs.names.admin_secret, only={"token": "token"}),
     ]
-
-
-def dump_tools_container(image: str) -> Json:
-    """Build the init container that copies a server's dump tool and client to /tools/bin."""
-    return {"name": "tools", "image": image, "command": ["sh", "-ec", COPY_TOOLS]}
 
 
 def job_pod(

@@ -5,7 +5,7 @@ ARCHIVE = {
     "credentialsSecretRef": {"name": "account"},
     "encryption": {"keySecretRef": {"name": "keys"}},
 }
-BACKUPS = {"schedule": "@daily", "credentialsSecretRef": {"name": "dump"}, "toolImage": "mysql:8.4"}
+BACKUPS = {"schedule": "@daily", "credentialsSecretRef": {"name": "dump"}}
 
 
 def source(endpoint="db", others=None, **failover):

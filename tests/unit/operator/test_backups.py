@@ -50,12 +50,11 @@ def test_job_is_no_node_and_gets_only_the_secrets_that_it_needs():
     assert not template["metadata"]["labels"].items() >= selector("orders").items()
     pod = template["spec"]
     assert {dig(volume, "secret", "secretName") for volume in pod["volumes"]} == {None, "account", "keys", "dump"}
-    assert [mount["name"] for mount in pod["initContainers"][0]["volumeMounts"]] == ["tools"]
     assert pod["automountServiceAccountToken"] is False
 
 
-def test_job_without_a_tool_image_has_no_init_container():
-    assert "initContainers" not in job_template({"toolImage": None})["spec"]
+def test_stored_tool_image_is_ignored():
+    assert job_template({"toolImage": "mysql:8.4"}) == job_template()
 
 
 def test_job_takes_mounts_and_variables_of_the_pod_template_but_no_sidecar():

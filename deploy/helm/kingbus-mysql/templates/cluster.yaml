@@ -80,6 +80,9 @@ imagePullSecrets:
 {{- if not (include "mysql.operatorUpdates" .) }}
 {{- $_ := set $spec.source.failover "mode" "Off" }}{{/* without its quotes, YAML has read it as false */}}
 {{- end }}
+{{- with ($spec.archive).backups }}
+{{- $_ := unset . "toolImage" }}{{/* the values of an installed release may have it, but the CRD does not */}}
+{{- end }}
 {{- toJson $spec }}
 {{- end -}}
 

@@ -1498,13 +1498,6 @@ spec:
                         - rule: '!has(self.username) || !has(self.usernameKey)'
                           message: 'username and usernameKey exclude each other: remove one of them'
                           fieldPath: .usernameKey
-                      toolImage:
-                        description: An image with the server's mysqldump or mariadb-dump. Only a Kingbus image of an earlier
-                          release needs one.
-                        type: string
-                        pattern: ^\S+$
-                        minLength: 1
-                        maxLength: 512
                       from:
                         description: 'The server to dump, such as a replica. Default: the Service <name>-source with failover,
                           or else the first of source.endpoints.'

@@ -107,11 +107,6 @@ spec:
       expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
     - name: backups
       expression: object.spec.?archive.?backups.?credentialsSecretRef.?name.orValue('')
-    # The programs of the tool image run with the pod settings too.
-    - name: otherTools
-      expression: >-
-        oldObject != null && variables.backups != ''
-        && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
     - name: fill
       expression: object.spec.source.?failover.?autoFill.?credentialsSecretRef.?name.orValue('')
     # The programs of its tool image run beside the admin token.
@@ -129,7 +124,7 @@ spec:
       expression: >-
         [{{ $pods }}].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools || variables.otherFill) && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherFill) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
     {{- range list "credentials" "sourceTls" "sourceAdmin" "standby" "standbyTls" "donor" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "fill" "issued" "nodeKey" "adminToken" }}

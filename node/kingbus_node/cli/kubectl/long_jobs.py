@@ -205,9 +205,7 @@ class LongJobs:
             is_here = found["metadata"]["namespace"] == self._cluster.resource["metadata"]["namespace"]
             pull_secrets = found["spec"].get("imagePullSecrets", []) if is_here else []
             return max(found["spec"]["containers"], key=rank)["image"], pull_secrets
-        if "toolImage" not in self._backups:
-            raise CannotStartError(f"{server} has no pod from which to take the mysql client: give --tool-image")
-        return self._backups["toolImage"], []
+        raise CannotStartError(f"{server} has no pod from which to take the mysql client: give --tool-image")
 
     def _check_release(self, words: Sequence[str]) -> None:
         """Raise CannotStartError if a pod lacks the options. A restore must work while no pod does, too."""
