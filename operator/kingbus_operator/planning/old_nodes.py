@@ -4,26 +4,25 @@ Such nodes may reject this release's configuration, and this release's nodes ref
 leaves the cluster as it is until an administrator has stopped all of its pods. They then start with this release.
 """
 
-import re
 from typing import Final
 
+from kingbus_node.util.last_release import OLDEST, is_too_old
 from kingbus_node.util.problems import Problem
 from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.updates import approval_command
 
 NODES_TOO_OLD: Final = "NodesTooOld"
-_OLDEST_RELEASE: Final = (0, 6)
 
 
 def old_nodes_problem(desired: Desired, observed: Observed) -> Problem | None:
     """Return the refusal, or None if the operator may change the cluster."""
     cluster = desired.cluster
-    old = [pod.name for pod in observed.pods if pod.node is not None and not _is_supported(pod.node.version)]
+    old = [pod.name for pod in observed.pods if pod.node is not None and is_too_old(pod.node.version or "0.0.0")]
     if not old and cluster.stalled_reason == NODES_TOO_OLD:  # a missed poll must not lift the refusal
         old = [pod.name for pod in observed.pods if pod.node is None]
     if not old:
         return None
-    oldest = "{}.{}.0".format(*_OLDEST_RELEASE)
+    oldest = ".".join(map(str, OLDEST))
     summary = f"the operator does not change this cluster, because Kingbus is older than {oldest} in {', '.join(old)}"
     stop = f"kubectl scale statefulset {cluster.name} -n {cluster.namespace} --replicas=0"
     first = "Run" if cluster.spec.image is None else "Remove spec.image. Then run"
@@ -32,8 +31,3 @@ def old_nodes_problem(desired: Desired, observed: Observed) -> Problem | None:
         f"{desired.image}. Commits with semi-sync wait meanwhile"
     )
     return Problem(NODES_TOO_OLD, summary, advice=advice)
-
-
-def _is_supported(version: str | None) -> bool:
-    match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version or "")
-    return match is not None and (int(match[1]), int(match[2])) >= _OLDEST_RELEASE

@@ -1,4 +1,4 @@
-"""The init container of backups and restores copies client programs that then need no library of their new image."""
+"""The init container of fills and restores copies client programs that then need no library of their new image."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.demo.servers import releases
-from kingbus_node.util.client_programs import COPY_TOOLS
+from kingbus_node.util.client_programs import COPY_CLIENT
 
 
 def copy_tools(directory, programs, libraries=""):
@@ -18,14 +18,14 @@ def copy_tools(directory, programs, libraries=""):
     commands.mkdir()
     for name in ("mkdir", "ldd", "grep", "ls", "dirname", "basename", "cp", "chmod"):
         (commands / name).symlink_to(shutil.which(name))
-    script = COPY_TOOLS.replace("/tools/", f"{directory}/")
+    script = COPY_CLIENT.replace("/tools/", f"{directory}/")
     environment = {"PATH": f"{programs}:{commands}", "LD_LIBRARY_PATH": libraries}
     return subprocess.run(["/bin/sh", "-ec", script], env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(
     ("release", "folder", "names"),
-    [("mysql-8.4", "bin", ["mysql", "mysqldump"]), ("mariadb-10.11", "usr/bin", ["mariadb", "mariadb-dump"])],
+    [("mysql-8.4", "bin", ["mysql"]), ("mariadb-10.11", "usr/bin", ["mariadb"])],
 )
 def test_copied_clients_load_only_copied_libraries(tmp_path, release, folder, names):
     root = releases.ensure(release, print).directory / "root"
@@ -46,6 +46,6 @@ def test_copied_clients_load_only_copied_libraries(tmp_path, release, folder, na
         assert {Path(file).resolve().parent for file in loaded} == {tmp_path / "lib"}
 
 
-def test_image_without_a_dump_tool_is_refused(tmp_path):
+def test_image_without_a_client_is_refused(tmp_path):
     copied = copy_tools(tmp_path, tmp_path / "nothing")
-    assert (copied.returncode, "no mysqldump" in copied.stdout) == (1, True), copied.stdout + copied.stderr
+    assert (copied.returncode, "no mysql or mariadb" in copied.stdout) == (1, True), copied.stdout + copied.stderr

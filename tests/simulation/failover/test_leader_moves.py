@@ -35,7 +35,7 @@ def spread(world):
         node.members = partial(measured, node.members, world)
         node.address, node.suspended = f"{node.name}:7000", None
         node.info_of = lambda address, info_of=node.info_of: info_of(address.partition(":")[0])
-        node._reader.standby.is_ready = True
+        node._reader.reserve.is_ready = True
     set_zones(world, ZONES, world.nodes)
 
 
@@ -71,7 +71,7 @@ def test_node_that_would_not_keep_the_leadership_does_not_get_it(world, obstacle
     if obstacle == "other zones":
         set_zones(world, {"east": ("db2", "node1"), "west": ("node2",)}, [near])
     elif obstacle == "no reserve session":
-        near._reader.standby.is_ready = False
+        near._reader.reserve.is_ready = False
     elif obstacle == "suspended":
         near.suspended = "its disk hangs"
     else:

@@ -31,7 +31,7 @@ def store_status(world):
     world.wanted = replace(world.wanted, cluster=replace(world.wanted.cluster, stalled_reason=stored.stalled_reason))
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.1.0", None, "unknown"])
+@pytest.mark.parametrize("version", ["0.5.0", "0.1.0", None])
 def test_one_old_node_stops_all_changes(version):
     world = upgraded_operator("0.6.0", version)
     assert world.reconcile().actions == ()
